@@ -32,7 +32,7 @@ use crate::replica::proposal_cache::ProposalCache;
 use crate::replica::purge_log::PurgeLog;
 use crate::replica::rates::Rates;
 use crate::replica::readiness::Readiness;
-use crate::replica::reads::{Parked, Reads};
+use crate::replica::reads::Reads;
 use crate::replica::view::{Deaths, Notice, View};
 use crate::replica::waiters::{Waiters, Waits};
 use crate::seeded_bugs::{Bug, is_planted};
@@ -93,7 +93,6 @@ pub(super) struct TurnState {
     incoming: Option<IncomingSnapshot>,
     ended_jobs: Vec<JobId>,
     assigned_workers: BTreeSet<WorkerId>,
-    has_changed_jobs: bool,
     /// Set if committed entries are left for the next turn to apply. This flag is never set in two
     /// consecutive turns.
     defers_apply: bool,
@@ -570,7 +569,8 @@ impl<W> Replica<W> {
                     self.raft.announce_commit();
                 }
                 changed = applied.changes.len();
-                self.step.has_changed_jobs |= changed > 0;
+                let woken = self.reads.parked.take_watchers_of(entry.index, &applied.changes);
+                self.reads.woken.extend(woken);
                 let wall = self.machine.applied_wall_time();
                 self.rates.reset_if_clock_stepped_back(wall);
                 self.rates.record_applied(&self.machine, &applied.changes);
@@ -732,12 +732,8 @@ impl<W> Replica<W> {
                 self.recheck_assignment_poll(waiter, parked, deadline);
             }
         }
-        if std::mem::take(&mut self.step.has_changed_jobs) {
-            for (waiter, parked, deadline) in self.reads.parked.changed() {
-                if let Parked::Changes(watch) = parked {
-                    self.serve_or_park_watch(waiter, watch, deadline);
-                }
-            }
+        for (waiter, watch, deadline) in std::mem::take(&mut self.reads.woken) {
+            self.serve_or_park_watch(waiter, watch, deadline);
         }
     }
 

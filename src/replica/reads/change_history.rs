@@ -149,21 +149,29 @@ impl EntryChanges {
 }
 
 impl Slice {
+    /// Returns whether a change matches, or whether the slice ends before the entry `applied` does.
+    /// Otherwise the watcher can keep waiting.
+    #[must_use]
+    pub fn has_news(&self, applied: Index) -> bool {
+        self.next < Position::before(applied.next()) || self.events().next().is_some()
+    }
+
     #[must_use]
     pub fn reply(&self) -> Reply {
-        let mut events = Vec::new();
-        for entry in &self.entries {
-            for (change, n) in entry.changes.iter().zip(1..) {
-                let position = Position { index: entry.index, n };
-                if position > self.watch.after
-                    && position <= self.next
-                    && self.watch.matches_change(&change)
-                {
-                    events.push(Event { position, now_ms: entry.now_ms, change });
-                }
-            }
-        }
-        Reply::Watched(Watched { events, next: self.next })
+        Reply::Watched(Watched { events: self.events().collect(), next: self.next })
+    }
+
+    fn events(&self) -> impl Iterator<Item = Event> {
+        let all = self.entries.iter().flat_map(|entry| {
+            entry.changes.iter().zip(1..).map(|(change, n)| Event {
+                position: Position { index: entry.index, n },
+                now_ms: entry.now_ms,
+                change,
+            })
+        });
+        all.skip_while(|event| event.position <= self.watch.after)
+            .take_while(|event| event.position <= self.next)
+            .filter(|event| self.watch.matches_change(&event.change))
     }
 }
 

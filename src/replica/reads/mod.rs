@@ -9,12 +9,13 @@ pub(super) mod serving;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::jobs::change::{Change, Position};
 use crate::queue::machine::Machine;
 use crate::replica::reads::change_history::History;
 use crate::replica::reads::change_history::Watch;
 use crate::replica::reads::old_entries::OldEntries;
 use crate::replica::reads::point_in_time::ImageHistory;
-use crate::types::{Fence, Incarnation, Index, JobId, Ticks, WorkerId};
+use crate::types::{Fence, Incarnation, Index, JobId, QueueName, Ticks, WorkerId};
 use crate::wire::message::Request;
 
 /// The reads in progress, and the history for watches and point-in-time reads.
@@ -27,6 +28,8 @@ pub(super) struct Reads<W> {
     pub(super) routine_count: usize,
     pub(super) rounds: Rounds<W>,
     pub(super) parked: Lot<W>,
+    /// The watchers that this turn's entries have woken, each with its deadline.
+    pub(super) woken: Vec<(W, Watch, Ticks)>,
     old_entries: OldEntries<W>,
     pub(super) history: History,
     pub(super) past: ImageHistory,
@@ -39,6 +42,7 @@ impl<W> Reads<W> {
             routine_count: 0,
             rounds: Rounds::default(),
             parked: Lot::default(),
+            woken: Vec::new(),
             old_entries: OldEntries::default(),
             history: History::new(machine.applied_index(), history_bytes_max),
             past: ImageHistory::new(machine, history_bytes_max),
@@ -52,8 +56,8 @@ pub const READ_TICKS_MAX: u64 = 500;
 /// Maximum waits and long polls per node. More are rejected with `RESOURCE_EXHAUSTED`.
 pub const PARKED_MAX: usize = 65_536;
 
-/// Maximum number of waiting watchers per node. The limit exists because a turn that changes
-/// anything must serve every watcher. More are rejected with `RESOURCE_EXHAUSTED`.
+/// Maximum number of waiting watchers per node that name no job. The limit exists because every
+/// turn may have to serve all of them. More are rejected with `RESOURCE_EXHAUSTED`.
 pub const WATCHERS_MAX: usize = 256;
 
 /// All waits together may list at most this many job ids (about 64 MiB). A wait that would exceed
@@ -184,7 +188,7 @@ pub enum Parked {
         /// The unfinished jobs.
         open: BTreeSet<JobId>,
     },
-    /// Waits until something changes.
+    /// Waits for a change that matches. No applied entry after the watch's position has one.
     Changes(Watch),
     /// Waits until this incarnation of a worker is assigned a job.
     Worker {
@@ -215,7 +219,9 @@ pub struct Lot<W> {
     parked: BTreeMap<u64, (W, Parked, Ticks)>,
     by_job: BTreeSet<(JobId, u64)>,
     by_worker: BTreeSet<(WorkerId, u64)>,
-    watchers: BTreeSet<u64>,
+    job_watchers: BTreeSet<(JobId, u64)>,
+    /// The watchers that name no job, by their queue if they have one.
+    queue_watchers: BTreeSet<(Option<QueueName>, u64)>,
     by_deadline: BTreeSet<(Ticks, u64)>,
 }
 
@@ -227,7 +233,8 @@ impl<W> Default for Lot<W> {
             parked: BTreeMap::new(),
             by_job: BTreeSet::new(),
             by_worker: BTreeSet::new(),
-            watchers: BTreeSet::new(),
+            job_watchers: BTreeSet::new(),
+            queue_watchers: BTreeSet::new(),
             by_deadline: BTreeSet::new(),
         }
     }
@@ -242,10 +249,10 @@ impl<W> Lot<W> {
     /// Parks a waiter until `deadline`. Fails and gives the waiter back if a limit would be
     /// exceeded. The limits are [`PARKED_MAX`], [`PARKED_JOBS_MAX`] and [`WATCHERS_MAX`].
     pub fn park(&mut self, waiter: W, parked: Parked, deadline: Ticks) -> Result<(), W> {
-        let is_watch = matches!(parked, Parked::Changes(_));
+        let watches_many_jobs = matches!(parked, Parked::Changes(Watch { job: None, .. }));
         if self.parked.len() >= PARKED_MAX
             || self.jobs + parked.awaited_job_count() > PARKED_JOBS_MAX
-            || is_watch && self.watchers.len() >= WATCHERS_MAX
+            || watches_many_jobs && self.queue_watchers.len() >= WATCHERS_MAX
         {
             return Err(waiter);
         }
@@ -259,7 +266,10 @@ impl<W> Lot<W> {
             Parked::Worker { worker, .. } => {
                 self.by_worker.insert((worker.clone(), number));
             }
-            Parked::Changes(_) => _ = self.watchers.insert(number),
+            Parked::Changes(Watch { job: Some(job), .. }) => {
+                self.job_watchers.insert((*job, number));
+            }
+            Parked::Changes(watch) => _ = self.queue_watchers.insert((watch.queue.clone(), number)),
         }
         self.by_deadline.insert((deadline, number));
         self.parked.insert(number, (waiter, parked, deadline));
@@ -268,8 +278,7 @@ impl<W> Lot<W> {
 
     /// Records that a job has finished or was purged. Returns the waits that are now complete.
     pub fn job_ended(&mut self, job: JobId) -> Vec<(W, Vec<JobId>)> {
-        let numbers: Vec<u64> =
-            self.by_job.range((job, 0)..=(job, u64::MAX)).map(|(_, number)| *number).collect();
+        let numbers: Vec<u64> = numbers_at(&self.by_job, job).collect();
         let mut done = Vec::new();
         for number in numbers {
             self.by_job.remove(&(job, number));
@@ -288,21 +297,29 @@ impl<W> Lot<W> {
 
     /// Takes the long polls of this worker, each with its deadline.
     pub fn worker_given(&mut self, worker: &WorkerId) -> Vec<(W, Parked, Ticks)> {
-        let numbers: Vec<u64> = self
-            .by_worker
-            .range((worker.clone(), 0)..=(worker.clone(), u64::MAX))
-            .map(|(_, number)| *number)
-            .collect();
+        let numbers: Vec<u64> = numbers_at(&self.by_worker, worker.clone()).collect();
         numbers.into_iter().filter_map(|number| self.remove(number)).collect()
     }
 
-    /// Takes all watchers, each with its deadline.
-    pub fn changed(&mut self) -> Vec<(W, Parked, Ticks)> {
-        if self.watchers.is_empty() {
-            return Vec::new();
+    /// Takes the watchers of the jobs and queues that the entry at `index` has changed, each with
+    /// its deadline. They resume at that entry, because the earlier ones did not concern them.
+    pub fn take_watchers_of(&mut self, index: Index, changes: &[Change]) -> Vec<(W, Watch, Ticks)> {
+        let mut woken = Vec::new();
+        for change in changes {
+            if self.job_watchers.is_empty() && self.queue_watchers.is_empty() {
+                break;
+            }
+            let of_job = change.job.iter().flat_map(|job| numbers_at(&self.job_watchers, *job));
+            let queues = change.queue.iter().cloned().map(Some).chain([None]);
+            let of_queue = queues.flat_map(|queue| numbers_at(&self.queue_watchers, queue));
+            for number in of_job.chain(of_queue).collect::<Vec<u64>>() {
+                if let Some((waiter, Parked::Changes(watch), deadline)) = self.remove(number) {
+                    let after = watch.after.max(Position::before(index));
+                    woken.push((waiter, Watch { after, ..watch }, deadline));
+                }
+            }
         }
-        let numbers: Vec<u64> = self.watchers.iter().copied().collect();
-        numbers.into_iter().filter_map(|number| self.remove(number)).collect()
+        woken
     }
 
     pub(super) fn next_deadline(&self) -> Option<Ticks> {
@@ -329,7 +346,8 @@ impl<W> Lot<W> {
         self.jobs = 0;
         self.by_job.clear();
         self.by_worker.clear();
-        self.watchers.clear();
+        self.job_watchers.clear();
+        self.queue_watchers.clear();
         self.by_deadline.clear();
         std::mem::take(&mut self.parked).into_values().collect()
     }
@@ -347,15 +365,59 @@ impl<W> Lot<W> {
             Parked::Worker { worker, .. } => {
                 self.by_worker.remove(&(worker.clone(), number));
             }
-            Parked::Changes(_) => _ = self.watchers.remove(&number),
+            Parked::Changes(Watch { job: Some(job), .. }) => {
+                self.job_watchers.remove(&(*job, number));
+            }
+            Parked::Changes(watch) => {
+                self.queue_watchers.remove(&(watch.queue.clone(), number));
+            }
         }
         Some((waiter, parked, deadline))
     }
 }
 
+/// Returns the numbers of the waiters that an index lists under `key`.
+fn numbers_at<K: Clone + Ord>(index: &BTreeSet<(K, u64)>, key: K) -> impl Iterator<Item = u64> {
+    index.range((key.clone(), 0)..=(key, u64::MAX)).map(|(_, number)| *number)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::change::What;
+
+    fn watch(job: Option<u8>, queue: Option<&str>) -> Parked {
+        let (job, queue) = (job.map(|it| JobId([it; 16])), queue.map(|it| it.parse().unwrap()));
+        Parked::Changes(Watch { after: Position::default(), job, queue, no_progress: false })
+    }
+
+    #[test]
+    fn change_wakes_only_the_watchers_of_its_job_and_queue() {
+        let mut lot = Lot::default();
+        let all = [(Some(1), None), (Some(2), None), (None, Some("a")), (None, Some("b"))];
+        for (name, (job, queue)) in all.into_iter().chain([(None, None)]).enumerate() {
+            lot.park(name, watch(job, queue), Ticks(10)).unwrap();
+        }
+        let (job, queue) = (Some(JobId([2; 16])), "a".parse().ok());
+        let changes = [Change { job, queue, ..Change::new(What::Due) }];
+        let woken = lot.take_watchers_of(Index(9), &changes);
+        assert!(woken.iter().map(|it| it.0).eq([1, 2, 4]));
+        assert!(woken.iter().all(|it| it.1.after == Position::before(Index(9))));
+        assert!(lot.take_watchers_of(Index(10), &changes).is_empty());
+        assert_eq!(lot.expired(Ticks(10)).len(), 2);
+        assert!(lot.job_watchers.is_empty() && lot.queue_watchers.is_empty());
+    }
+
+    #[test]
+    fn watchers_of_one_job_do_not_count_towards_the_limit_on_watchers() {
+        let mut lot = Lot::default();
+        for name in 0..WATCHERS_MAX {
+            lot.park(name, watch(Some(1), None), Ticks(10)).unwrap();
+            lot.park(name, watch(None, Some("a")), Ticks(10)).unwrap();
+        }
+        assert_eq!(lot.park(0, watch(None, None), Ticks(10)), Err(0));
+        lot.park(0, watch(Some(1), None), Ticks(10)).unwrap();
+    }
 
     #[test]
     fn wait_for_two_jobs_ends_when_both_have_finished() {

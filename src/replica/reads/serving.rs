@@ -297,7 +297,7 @@ impl<W> Replica<W> {
         self.serve_or_park_watch(waiter, watch, long_poll_deadline(arrived, wait_ms));
     }
 
-    /// Responds to a watch, or parks it until something changes.
+    /// Responds to a watch, or parks it until a change matches.
     pub(in crate::replica) fn serve_or_park_watch(
         &mut self,
         waiter: W,
@@ -306,8 +306,10 @@ impl<W> Replica<W> {
     ) {
         let applied = self.machine.applied_index();
         match self.reads.history.after(&watch, applied) {
-            Ok(Some(slice)) => self.out.answers.push((waiter, Answer::Changes(slice))),
-            Ok(None) if deadline > self.now => {
+            Ok(Some(slice)) if deadline <= self.now || slice.has_news(applied) => {
+                self.out.answers.push((waiter, Answer::Changes(slice)));
+            }
+            Ok(_) if deadline > self.now => {
                 if let Err(waiter) =
                     self.reads.parked.park(waiter, Parked::Changes(watch), deadline)
                 {
@@ -315,7 +317,7 @@ impl<W> Replica<W> {
                     self.reject(waiter, Refusal::exhausted(text, 1000));
                 }
             }
-            Ok(None) => self.respond(waiter, empty_watch_reply(&watch, applied)),
+            Ok(_) => self.respond(waiter, empty_watch_reply(&watch, applied)),
             Err(first) => {
                 let text = format!(
                     "the changes after {} are no longer kept on this node: the earliest position \

@@ -561,6 +561,24 @@ fn watch_waits_for_a_change_and_resumes_from_a_given_position() {
 }
 
 #[test]
+fn watch_of_a_job_ignores_changes_of_other_jobs() {
+    let mut world = World::leader(1);
+    world.turn(vec![world.ask(1, Request::Watch(Watch::default()))]);
+    let (_, here) = watch_response(&world, 1).unwrap();
+    let watch =
+        Watch { after: Some(here), job: Some(job(9).id), wait_ms: 10_000, ..Watch::default() };
+    world.turn(vec![world.ask(2, Request::Watch(watch.clone()))]);
+    world.turn(vec![world.ask(3, Request::SubmitJob(job(3)))]);
+    // This watch arrives after the other job's change.
+    world.turn(vec![world.ask(4, Request::Watch(watch))]);
+    assert_eq!([2, 4].map(|waiter| watch_response(&world, waiter)), [None, None]);
+    world.turn(vec![world.ask(5, Request::SubmitJob(job(9)))]);
+    for waiter in [2, 4] {
+        assert_eq!(watch_response(&world, waiter).unwrap().0, [What::Submitted]);
+    }
+}
+
+#[test]
 fn expired_watch_position_is_rejected_and_the_error_names_the_oldest() {
     let mut world = World::leader(1);
     let before = Position { index: Index(0), n: 1 };
