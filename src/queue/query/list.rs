@@ -162,11 +162,27 @@ impl Machine {
     /// returns whether more jobs may follow.
     #[must_use]
     pub fn list(&self, filter: &Filter) -> (Vec<JobView>, bool) {
-        let mut page = self.page(filter);
-        while page.jobs.is_empty() && page.next.is_some() && filter.limit > 0 {
-            page = self.page(&Filter { after: page.next, ..filter.clone() });
-        }
+        let page = self.search_until_found(filter, |_| true).page;
         (page.jobs, page.next.is_some())
+    }
+
+    /// Returns the first page that has a job for which `is_shown` holds, without its other jobs.
+    /// The page is empty only at the end of the list.
+    pub(crate) fn search_until_found(
+        &self,
+        filter: &Filter,
+        is_shown: impl Fn(&JobView) -> bool,
+    ) -> ListOutcome {
+        let (mut filter, mut damaged) = (filter.clone(), None);
+        loop {
+            let mut found = self.search_jobs(&filter);
+            damaged = damaged.or(found.damaged);
+            found.page.jobs.retain(&is_shown);
+            if !found.page.jobs.is_empty() || found.page.next.is_none() || filter.limit == 0 {
+                return ListOutcome { damaged, ..found };
+            }
+            filter.after = found.page.next;
+        }
     }
 
     /// Returns a page of jobs without their bodies. Running jobs are found through their workers.

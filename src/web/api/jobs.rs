@@ -22,8 +22,8 @@ use crate::jobs::job::NewJob;
 use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
 use crate::jobs::text_search;
 use crate::jobs::text_search::Text;
-use crate::queue::query::list::Filter;
-use crate::replica::reads::from_image::{find_visible_job, job_record, no_such_job};
+use crate::queue::query::list::{Filter, ListOutcome};
+use crate::replica::reads::from_image::{find_visible_job, job_record, no_payload, no_such_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::arrays;
 use crate::web::api::handler::Input;
@@ -90,7 +90,7 @@ fn parse_group_or_owner(
     name.map_err(|why| Refusal::invalid(format!("{key}: {why}")))
 }
 
-/// A page of jobs.
+/// A page of jobs. It is empty only if no further job matches.
 #[derive(Serialize, JsonSchema)]
 #[schemars(rename = "Jobs")]
 pub(super) struct PageShape {
@@ -124,8 +124,11 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
         if let Some(fault) = machine.cursor_error(&filter) {
             return Err(Refusal::failed_precondition(fault));
         }
-        let mut page = machine.page(&filter);
-        page.jobs.retain(|job| call.pass.is_for(&job.queue));
+        let ListOutcome { mut page, damaged } =
+            machine.search_until_found(&filter, |job| call.pass.is_for(&job.queue));
+        if let Some(id) = damaged {
+            return Err(no_payload(machine, id));
+        }
         page.jobs.iter_mut().for_each(|job| hide_values_from(&call.pass, &mut job.options));
         let wait_of = |id| {
             let mut wait = machine.current_wait(machine.job(id)?)?;
