@@ -87,6 +87,8 @@ impl Default for Images {
 pub struct Readers {
     /// For lists and web pages.
     pub lists: Images,
+    /// For metrics and job output, which must not wait for a long search either.
+    pub brief: Images,
     payloads: Images,
 }
 

@@ -23,8 +23,10 @@ use crate::wire::message::{ClusterStatus, Reply, Request};
 /// other metrics matter most when that thread is stuck.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Maximum number of queues with their own series. The queues with the longest wait are reported.
-const QUEUES_MAX: usize = 100;
+/// Maximum number of reported queues without ready or running jobs. Those with the most pending
+/// jobs are chosen. All other queues are reported, because an autoscaler may read a missing series
+/// as 0.
+const IDLE_QUEUES_MAX: usize = 100;
 
 /// Maximum number of crons in one metric. The crons with the worst values are reported.
 const CRONS_MAX: usize = 100;
@@ -90,7 +92,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         return page.text;
     }
     let now = (ctx.shared.wall)();
-    let looked = replica_queries::run_blocking_with_permit(&ctx.images.lists, move || {
+    let looked = replica_queries::run_blocking_with_permit(&ctx.images.brief, move || {
         let mut page = MetricsWriter::default();
         render_members(&look.cluster, &mut page);
         render_queues(&look.machine, now, &mut page);
@@ -99,8 +101,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         page.write_usize_gauge("attempts_detached", help, look.machine.leases().detached_count());
         page.text
     });
-    let more = timeout(QUERY_TIMEOUT, looked).await.ok().and_then(Result::ok);
-    page.text + &more.unwrap_or_default()
+    page.text + &looked.await.unwrap_or_default()
 }
 
 /// Complements `raftq_certificate_expires_seconds`. All values are 0 without TLS.
@@ -186,7 +187,12 @@ fn render_queues(machine: &Machine, now: Millis, page: &mut MetricsWriter) {
         rows.push((seconds, counts.pending(), counts.running, name, counts.waiting()));
     }
     rows.sort_unstable_by(|one, other| other.cmp(one));
-    rows.truncate(QUEUES_MAX);
+    let mut idle_count = 0;
+    rows.retain(|(_, _, running, _, ready)| {
+        let is_idle = *running == 0 && *ready == 0;
+        idle_count += usize::from(is_idle);
+        !is_idle || idle_count <= IDLE_QUEUES_MAX
+    });
     let pending = rows.iter().map(|(_, pending, _, name, _)| (name, *pending));
     page.write_labelled_gauge("queue_pending", "Pending jobs of this queue.", "queue", pending);
     let help = "Pending jobs of this queue that wait only for a worker, a limit or a pause.";
