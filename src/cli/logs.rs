@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use clap::Args;
-use serde::Serialize;
 
 use crate::cli::arrays::advice;
 use crate::cli::support::exit::Failure;
@@ -15,10 +14,9 @@ use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{AfterChunk, Follower, OutputCursor};
 use crate::client::output::Heard;
+use crate::client::output::parts::{MISSED_NOTICE, PartEncoder};
 use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
-use crate::format::json::base64_unless_text;
-use crate::format::number::Number;
 use crate::format::shapes::signals::describe_wait;
 use crate::jobs::job::Status;
 use crate::jobs::job::signals::Signal;
@@ -62,30 +60,12 @@ pub struct LogsArgs {
     attempt: Option<u32>,
 }
 
-/// One object of `logs --json`.
-#[derive(Debug, Default, Serialize)]
-struct PartShape {
-    attempt: u32,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    worker: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    fence: Option<Number>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    output: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    output_base64: Option<String>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    dropped: Option<Number>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    status: Option<&'static str>,
-}
-
 /// Runs `logs` until the job finishes or stdout is closed. After the first response, an outage is
 /// an error only if `--timeout` is set.
 pub(crate) fn execute(args: &LogsArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_for_read(&args.id, session)?;
     let mut printer =
-        Printer { id, session, out, attempt: 0, unfinished: Vec::new(), is_array: None };
+        Printer { id, session, out, attempt: 0, parts: PartEncoder::default(), is_array: None };
     if let Some(attempt) = args.attempt {
         return print_attempt_output(attempt, args.follow, &mut printer);
     }
@@ -187,8 +167,7 @@ struct Printer<'a> {
     out: &'a mut Out,
     /// The number of the current attempt, or 0.
     attempt: u32,
-    /// See [`output_bytes_to_json_part`].
-    unfinished: Vec<u8>,
+    parts: PartEncoder,
     /// Looked up only for a job that has no attempt.
     is_array: Option<bool>,
 }
@@ -222,19 +201,11 @@ impl Printer<'_> {
     }
 
     fn print_event(&mut self, event: &Heard) -> Result<(), Failure> {
-        let is_json = self.session.json();
-        if is_json
-            && let Some(part) = output_bytes_to_json_part(&mut self.unfinished, event, self.attempt)
-        {
-            self.out.json(&part)?;
-        }
         if let Heard::Attempt { attempt, .. } = event {
             self.attempt = *attempt;
         }
-        if is_json {
-            if let Some(part) = event_to_json_part(event, self.attempt) {
-                self.out.json(&part)?;
-            }
+        if self.session.json() {
+            self.parts.encode(event).try_for_each(|part| self.out.json(&part))?;
         } else if let Heard::Bytes(bytes) = event {
             self.out.bytes(bytes)?;
         }
@@ -256,7 +227,12 @@ impl OutputGaps {
             Heard::Attempt { .. } => *self = Self::default(),
             Heard::Dropped(count) => self.dropped_bytes += count,
             Heard::Lost { addr, .. } => self.lost_worker = Some(addr.clone()),
-            Heard::Waits | Heard::Later | Heard::End | Heard::Bytes(_) | Heard::Over(_) => {}
+            Heard::Waits
+            | Heard::Missed
+            | Heard::Later
+            | Heard::End
+            | Heard::Bytes(_)
+            | Heard::Over(_) => {}
         }
     }
 
@@ -303,6 +279,7 @@ fn notice_for_event(event: &Heard, before: u32) -> Option<String> {
         Heard::Dropped(count) => {
             Some(format!("... {} bytes dropped", with_thousands_separators(*count)))
         }
+        Heard::Missed => Some(format!("... {MISSED_NOTICE}")),
         Heard::End => {
             Some("only a part is kept (see logs --full, and submit --keep-output):".into())
         }
@@ -312,43 +289,6 @@ fn notice_for_event(event: &Heard, before: u32) -> Option<String> {
         Heard::Over(Status::Failed) => Some("the job has failed".into()),
         Heard::Over(Status::Cancelled) => Some("the job has been cancelled".into()),
         Heard::Bytes(_) | Heard::Over(_) => None,
-    }
-}
-
-/// Builds the JSON object for output. An incomplete UTF-8 character (up to 3 bytes) is kept in
-/// `unfinished` for the next call.
-fn output_bytes_to_json_part(
-    unfinished: &mut Vec<u8>,
-    event: &Heard,
-    attempt: u32,
-) -> Option<PartShape> {
-    let mut bytes = std::mem::take(unfinished);
-    if let Heard::Bytes(more) = event {
-        bytes.extend_from_slice(more);
-        let last = bytes.utf8_chunks().last().map(|chunk| chunk.invalid()).unwrap_or_default();
-        if str::from_utf8(last).is_err_and(|error| error.error_len().is_none()) {
-            *unfinished = bytes.split_off(bytes.len() - last.len());
-        }
-    }
-    (!bytes.is_empty()).then(|| PartShape {
-        attempt,
-        output: Some(String::from_utf8_lossy(&bytes).into_owned()),
-        output_base64: base64_unless_text(&bytes),
-        ..PartShape::default()
-    })
-}
-
-fn event_to_json_part(event: &Heard, attempt: u32) -> Option<PartShape> {
-    let part = PartShape { attempt, ..PartShape::default() };
-    match event {
-        Heard::Attempt { fence, worker, .. } => Some(PartShape {
-            worker: worker.as_ref().map(ToString::to_string),
-            fence: Some(Number(fence.0)),
-            ..part
-        }),
-        Heard::Dropped(count) => Some(PartShape { dropped: Some(Number(*count)), ..part }),
-        Heard::Over(status) => Some(PartShape { status: Some(status.as_str()), ..part }),
-        Heard::Bytes(_) | Heard::Waits | Heard::Later | Heard::End | Heard::Lost { .. } => None,
     }
 }
 
@@ -364,22 +304,6 @@ fn exit_code_for_status(status: Status) -> Exit {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn partial_character_is_buffered() {
-        let mut unfinished = Vec::new();
-        let mut hear = |event| {
-            output_bytes_to_json_part(&mut unfinished, &event, 1)
-                .map(|it| (it.output.unwrap(), it.output_base64))
-        };
-        assert_eq!(hear(Heard::Bytes(b"caf\xc3"[..].into())), Some(("caf".into(), None)));
-        assert_eq!(hear(Heard::Bytes(b"\xa9"[..].into())), Some(("é".into(), None)));
-        assert_eq!(hear(Heard::Bytes(b"\xe9"[..].into())), None);
-        assert_eq!(
-            hear(Heard::Over(Status::Completed)),
-            Some(("\u{fffd}".into(), Some("6Q==".into())))
-        );
-    }
 
     #[test]
     fn numbers_are_grouped_by_three_digits() {

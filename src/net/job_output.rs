@@ -10,16 +10,17 @@ use futures::future::{Either, select};
 
 use crate::jobs::access::Pass;
 use crate::jobs::change::Position;
-use crate::jobs::job::{Body, JobView, Status};
+use crate::jobs::job::Status;
 use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
-use crate::net::shared::Ctx;
+use crate::net::shared::{Budget, Ctx, Hold};
+use crate::queue::query::output::OutputState;
+use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Fence, Index, TICK_MS, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch};
 use crate::wire::output::{FOLLOWERS_MAX, Output, ReadOutput, Source};
-use crate::wire::reads::{Consistency, told_index};
 use crate::wire::rights;
 
 /// Longest pause between checks whether an assigned command has started on this node. The pause
@@ -51,12 +52,26 @@ enum OutputLocation {
 /// The result of reading from an external worker.
 enum RelayOutcome {
     Output(Output),
-    /// The worker's command is about to start, or has ended.
+    /// The leader's response to the whole request.
+    Forwarded(Output),
+    /// The worker's attempt is about to start, or has ended.
     NotRunning,
-    /// The worker's handler has ended, and the reader has all of its log.
-    LogEnded,
     /// The worker serves no live output, or cannot be reached.
     Unavailable,
+}
+
+/// Whether an attempt's worker is known to serve live output.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Liveness {
+    Live,
+    Unknown,
+}
+
+/// What a read does next.
+enum Step {
+    Respond(Output),
+    /// Wait up to this long for the job to change.
+    Wait(Duration),
 }
 
 /// Responds to a request for a job's output.
@@ -119,19 +134,46 @@ pub(super) async fn forward_read_to_leader(
     forward::forward_to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
 }
 
+/// Counts a response's output against `budget` until it is sent, because a client may not read.
+pub(super) fn charge_to_budget(mut reply: Reply, budget: &Budget) -> Reply {
+    struct Charged(Bytes, #[expect(dead_code, reason = "released on drop")] Hold);
+
+    impl AsRef<[u8]> for Charged {
+        fn as_ref(&self) -> &[u8] {
+            &self.0
+        }
+    }
+
+    if let Reply::Output(output) = &mut reply {
+        let Some(hold) = budget.hold(output.bytes.len()) else {
+            return Reply::Refused(admission::full(
+                "this node is already sending too much job output",
+            ));
+        };
+        output.bytes = Bytes::from_owner(Charged(std::mem::take(&mut output.bytes), hold));
+    }
+    reply
+}
+
 /// A request in progress.
 struct PendingRead<'a> {
     ctx: &'a Ctx,
-    pass: &'a Pass,
+    pass: &'a Arc<Pass>,
     request: ReadOutput,
     /// The deadline on the node's clock.
     deadline_ms: u64,
+    /// A worker has confirmed that the reader has the whole log of the requested attempt.
+    has_log: bool,
+    /// The next pause between checks for a state that no change announces.
+    poll_interval: Duration,
 }
 
 impl<'a> PendingRead<'a> {
-    fn new(ctx: &'a Ctx, pass: &'a Pass, request: ReadOutput) -> Self {
+    fn new(ctx: &'a Ctx, pass: &'a Arc<Pass>, request: ReadOutput) -> Self {
         let now_ms = (ctx.shared.clock)().0.saturating_mul(TICK_MS);
-        Self { ctx, pass, deadline_ms: now_ms.saturating_add(request.wait_ms), request }
+        let deadline_ms = now_ms.saturating_add(request.wait_ms);
+        let poll_interval = Duration::from_millis(TICK_MS);
+        Self { ctx, pass, request, deadline_ms, has_log: false, poll_interval }
     }
 
     fn time_left(&self) -> Duration {
@@ -139,80 +181,120 @@ impl<'a> PendingRead<'a> {
         Duration::from_millis(self.deadline_ms.saturating_sub(now_ms))
     }
 
-    async fn wait_for_output(self) -> Result<Output, Refusal> {
+    async fn wait_for_output(mut self) -> Result<Output, Refusal> {
         // The node that runs the attempt can continue a read without a leader.
         if let Some(fence) = self.request.fence.filter(|_| !self.request.over)
             && let Some(output) = self.read_from_built_in_worker(fence, self.request.from).await?
         {
             return Ok(output);
         }
-        let (mut step, mut has_log) = (Duration::from_millis(TICK_MS), false);
         loop {
-            let (job, index) = self.fetch_job().await?;
-            let is_asked = job.fence.is_some() && job.fence == self.request.fence;
-            let is_read = is_asked && self.request.over;
-            let place = self.locate_output(&job);
-            let relayed = match self.read_from_external_worker(&job, &place).await? {
-                RelayOutcome::Output(output) => return Ok(output),
-                RelayOutcome::LogEnded => {
-                    has_log = is_asked;
-                    RelayOutcome::NotRunning
+            let state = self.fetch_job().await?;
+            let place = self.locate_output(&state);
+            let mut relayed = self.read_end_of_earlier_attempt(&state).await?;
+            if matches!(relayed, RelayOutcome::Unavailable) {
+                relayed = self.read_last_attempt(&state, &place).await?;
+            }
+            let step = match relayed {
+                RelayOutcome::Forwarded(output) => return Ok(output),
+                RelayOutcome::Output(output) => Step::Respond(output),
+                RelayOutcome::NotRunning => self.next_step(&state, &place, Liveness::Live).await?,
+                RelayOutcome::Unavailable => {
+                    self.next_step(&state, &place, Liveness::Unknown).await?
                 }
-                relayed @ (RelayOutcome::NotRunning | RelayOutcome::Unavailable) => relayed,
             };
-            // A reader that has seen live output must not be told that there is none.
-            let is_live = matches!(relayed, RelayOutcome::NotRunning)
-                || is_asked && (self.request.from > 0 || self.request.over);
-            let mut pause = self.time_left();
-            match &place {
-                OutputLocation::Ended if has_log && is_asked => {
-                    return Ok(self.result_after_handler_log(&job));
+            match step {
+                Step::Respond(mut output) => {
+                    output.missed = self.has_gap_before(&output, &state);
+                    return Ok(output);
                 }
-                OutputLocation::Ended => return Ok(self.stored_output(&job)),
-                OutputLocation::Remote(_) if is_read => {}
-                OutputLocation::Remote(_) => {
-                    return Ok(Self::output_location_response(&job, &place));
-                }
-                OutputLocation::External if is_read => {}
-                OutputLocation::External if matches!(relayed, RelayOutcome::NotRunning) => {
-                    pause = pause.min(step);
-                    step = (step * 2).min(WORKER_RECHECK_INTERVAL);
-                }
-                OutputLocation::External if !is_asked => {
-                    return Ok(Self::output_location_response(&job, &place));
-                }
-                OutputLocation::External => pause = pause.min(WORKER_RECHECK_INTERVAL),
-                OutputLocation::Local(fence) if !is_read => {
-                    let from = if is_asked { self.request.from } else { 0 };
-                    if let Some(output) = self.read_from_built_in_worker(*fence, from).await? {
-                        return Ok(output);
-                    }
-                    // The command is about to start, or its result is not committed yet.
-                    pause = pause.min(step);
-                    step = (step * 2).min(START_POLL_INTERVAL_MAX);
-                }
-                OutputLocation::Local(_) | OutputLocation::Pending => {}
+                Step::Wait(pause) => self.wait_for_change(state.index, pause).await?,
             }
-            if matches!(place, OutputLocation::Pending)
-                && self.request.fence.is_none()
-                && self.request.wait_ms == 0
+        }
+    }
+
+    /// Decides what to do if no external worker has returned output.
+    async fn next_step(
+        &mut self,
+        state: &OutputState,
+        place: &OutputLocation,
+        liveness: Liveness,
+    ) -> Result<Step, Refusal> {
+        let is_asked = self.asks_for_last_attempt(state);
+        let is_read = is_asked && self.request.over;
+        let location = || Self::output_location_response(state, place);
+        let mut pause = self.time_left();
+        match place {
+            OutputLocation::Ended => return Ok(Step::Respond(self.stored_output(state))),
+            _ if is_read => {}
+            OutputLocation::Pending
+                if self.request.fence.is_none() && self.request.wait_ms == 0 =>
             {
-                // The job may be waiting for a retry, and then has its failed attempt's output.
-                let (bytes, cut) = (job.output.clone(), job.output_cut);
-                return Ok(Output { bytes, cut, ..Self::output_location_response(&job, &place) });
+                let (bytes, cut) = (state.job.output.clone(), state.job.output_cut);
+                return Ok(Step::Respond(Output { bytes, cut, ..location() }));
             }
-            if pause.is_zero() {
-                // There is no new output, so the reader keeps its position.
-                let (from, over) =
-                    if is_asked { (self.request.from, self.request.over) } else { (0, false) };
-                let mut output =
-                    Output { from, over, ..Self::output_location_response(&job, &place) };
-                if is_live && output.source == Source::Later {
-                    output.source = Source::Live;
+            OutputLocation::Pending => {
+                if let Some(attempt) = state.job.fence.and_then(|it| state.ended_attempt(it)) {
+                    let (attempt, source) = (attempt.number, Source::Live);
+                    let output = Output { attempt, source, ..self.stored_output(state) };
+                    return Ok(Step::Respond(output));
                 }
-                return Ok(output);
             }
-            self.wait_for_change(index, pause).await?;
+            OutputLocation::Remote(_) => return Ok(Step::Respond(location())),
+            OutputLocation::External if liveness == Liveness::Live => {
+                pause = pause.min(self.next_poll_interval(WORKER_RECHECK_INTERVAL));
+            }
+            OutputLocation::External if !is_asked => return Ok(Step::Respond(location())),
+            OutputLocation::External => pause = pause.min(WORKER_RECHECK_INTERVAL),
+            OutputLocation::Local(fence) => {
+                let from = if is_asked { self.request.from } else { 0 };
+                if let Some(output) = self.read_from_built_in_worker(*fence, from).await? {
+                    return Ok(Step::Respond(output));
+                }
+                // The command is about to start, or its result is not committed yet.
+                pause = pause.min(self.next_poll_interval(START_POLL_INTERVAL_MAX));
+            }
+        }
+        if !pause.is_zero() {
+            return Ok(Step::Wait(pause));
+        }
+        // There is no new output, so the reader keeps its position.
+        let (from, over) =
+            if is_asked { (self.request.from, self.request.over) } else { (0, false) };
+        let mut output = Output { from, over, ..location() };
+        // A reader that has seen live output must not be told that there is none.
+        if output.source == Source::Later && (liveness == Liveness::Live || from > 0 || over) {
+            output.source = Source::Live;
+        }
+        Ok(Step::Respond(output))
+    }
+
+    fn next_poll_interval(&mut self, interval_max: Duration) -> Duration {
+        let interval = self.poll_interval.min(interval_max);
+        self.poll_interval = interval * 2;
+        interval
+    }
+
+    fn asks_for_last_attempt(&self, state: &OutputState) -> bool {
+        state.job.fence.is_some() && state.job.fence == self.request.fence
+    }
+
+    /// Returns whether output may be missing between the reader's position and a response.
+    fn has_gap_before(&self, output: &Output, state: &OutputState) -> bool {
+        let (Some(own), Some(next)) = (self.request.fence, output.fence) else { return false };
+        let has_run = |fence| state.ended_attempt(fence).is_none_or(|it| it.has_run);
+        let lacks_end_of_own = !self.request.over && !self.has_log && has_run(own);
+        let lacks_next = output.over && output.status != Status::Running && state.is_output_lost;
+        match output.source {
+            Source::None | Source::Elsewhere => false,
+            Source::Live | Source::Later | Source::Kept if own == next => {
+                lacks_end_of_own && lacks_next
+            }
+            Source::Live | Source::Later | Source::Kept => {
+                lacks_end_of_own
+                    || state.has_attempt_between(own, next)
+                    || lacks_next && has_run(next)
+            }
         }
     }
 
@@ -231,41 +313,73 @@ impl<'a> PendingRead<'a> {
         Self::convert_worker_output(printed, fence, WorkerId::built_in(self.ctx.config.node))
     }
 
-    /// Reads from the external worker of the job's latest attempt. After the attempt has ended, the
-    /// worker still has the end of the output for an existing reader.
-    async fn read_from_external_worker(
-        &self,
-        job: &JobView,
+    /// Reads the rest of the requested attempt from its external worker, if another attempt has
+    /// started. The worker keeps the end of the output for an existing reader.
+    async fn read_end_of_earlier_attempt(
+        &mut self,
+        state: &OutputState,
+    ) -> Result<RelayOutcome, Refusal> {
+        let is_open = !self.request.over && !self.has_log && !self.asks_for_last_attempt(state);
+        let attempt = self.request.fence.filter(|_| is_open).and_then(|it| state.ended_attempt(it));
+        let Some(attempt) = attempt else { return Ok(RelayOutcome::Unavailable) };
+        let outcome = self.read_from_external_worker(&attempt.worker, attempt.fence).await?;
+        Ok(match outcome {
+            RelayOutcome::Output(output) if output.bytes.is_empty() && !output.over => {
+                RelayOutcome::Unavailable
+            }
+            RelayOutcome::Output(_) | RelayOutcome::Forwarded(_) => outcome,
+            RelayOutcome::NotRunning | RelayOutcome::Unavailable => RelayOutcome::Unavailable,
+        })
+    }
+
+    /// Reads the job's last attempt from its external worker, while it runs or has this reader.
+    async fn read_last_attempt(
+        &mut self,
+        state: &OutputState,
         place: &OutputLocation,
     ) -> Result<RelayOutcome, Refusal> {
-        let worker = job.worker.as_ref().filter(|worker| !worker.is_built_in());
-        let (Some(worker), Some(fence)) = (worker, job.fence) else {
+        let (Some(worker), Some(fence)) = (&state.job.worker, state.job.fence) else {
             return Ok(RelayOutcome::Unavailable);
         };
-        let (is_running, is_asked) =
-            (matches!(place, OutputLocation::External), self.request.fence == Some(fence));
-        if is_asked && self.request.over || !is_asked && !is_running {
+        let is_running = matches!(place, OutputLocation::External);
+        let is_wanted =
+            if self.asks_for_last_attempt(state) { !self.request.over } else { is_running };
+        if !is_wanted {
+            return Ok(RelayOutcome::Unavailable);
+        }
+        // A payload worker need not serve output at all, so only a waiting reader waits for it.
+        if is_running
+            && (self.request.wait_ms > 0 || state.is_command)
+            && self.ctx.shared.view.load().leads
+        {
+            self.ctx.lanes.output_relay().wait_for_worker_poll(worker, WORKER_POLL_TIMEOUT).await;
+        }
+        self.read_from_external_worker(worker, fence).await
+    }
+
+    async fn read_from_external_worker(
+        &mut self,
+        worker: &WorkerId,
+        fence: Fence,
+    ) -> Result<RelayOutcome, Refusal> {
+        if worker.is_built_in() {
             return Ok(RelayOutcome::Unavailable);
         }
         if !self.ctx.shared.view.load().leads {
             return self.relay_to_leader().await;
         }
-        let relay = self.ctx.lanes.output_relay();
-        // A payload worker need not serve output at all, so only a waiting reader waits for it.
-        if is_running && (self.request.wait_ms > 0 || matches!(job.body, Some(Body::Command(_)))) {
-            relay.wait_for_worker_poll(worker, WORKER_POLL_TIMEOUT).await;
-        }
+        let is_asked = self.request.fence == Some(fence);
         let from = if is_asked { self.request.from } else { 0 };
-        let Some(printed) =
-            relay.read_live_output(worker, (job.id, fence), from, self.time_left()).await
-        else {
-            return Ok(RelayOutcome::Unavailable);
-        };
-        if printed == Printed::Nothing {
-            return Ok(RelayOutcome::LogEnded);
-        }
-        Ok(Self::convert_worker_output(printed, fence, worker.clone())?
-            .map_or(RelayOutcome::NotRunning, RelayOutcome::Output))
+        let (relay, attempt) = (self.ctx.lanes.output_relay(), (self.request.id, fence));
+        Ok(match relay.read_live_output(worker, attempt, from, self.time_left()).await {
+            None => RelayOutcome::Unavailable,
+            Some(Printed::Nothing) => {
+                self.has_log |= is_asked;
+                RelayOutcome::NotRunning
+            }
+            Some(printed) => Self::convert_worker_output(printed, fence, worker.clone())?
+                .map_or(RelayOutcome::NotRunning, RelayOutcome::Output),
+        })
     }
 
     /// Passes the request to the leader. This node has already checked the caller's access.
@@ -274,7 +388,7 @@ impl<'a> PendingRead<'a> {
         let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.request });
         #[expect(clippy::wildcard_enum_match_arm, reason = "the leader may be changing")]
         match forward::forward_to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
-            Reply::Output(output) => Ok(RelayOutcome::Output(*output)),
+            Reply::Output(output) => Ok(RelayOutcome::Forwarded(*output)),
             Reply::Refused(refusal) if refusal.code == Code::ResourceExhausted => Err(refusal),
             _ => Ok(RelayOutcome::Unavailable),
         }
@@ -304,20 +418,21 @@ impl<'a> PendingRead<'a> {
             bytes,
             over,
             cut: false,
+            missed: false,
         }))
     }
 
-    /// Returns the job and the index at which it was read, if the caller may see the job.
-    async fn fetch_job(&self) -> Result<(JobView, Index), Refusal> {
-        let read = Box::new(Request::GetJob { id: self.request.id });
-        let request = Request::ReadAt { consistency: Consistency::Linearizable, read };
-        match told_index(replica_queries::reply(self.ctx, request, Duration::ZERO).await?) {
-            (Reply::Job(job), _) if self.pass.is_bound() && !self.pass.is_for(&job.queue) => {
-                Err(rights::job_not_found(job.id))
+    /// Returns the job, if the caller may see it.
+    async fn fetch_job(&self) -> Result<OutputState, Refusal> {
+        let (id, pass) = (self.request.id, Arc::clone(self.pass));
+        replica_queries::brief(self.ctx, move |machine| match machine.job(id) {
+            Some(job) if pass.is_for(&job.queue) => {
+                machine.output_state(id).ok_or_else(|| no_payload(machine, id))
             }
-            (Reply::Job(job), Some(index)) => Ok((*job, index)),
-            _ => Err(Refusal::internal("unexpected response from the Raft thread")),
-        }
+            Some(_) => Err(rights::job_not_found(id)),
+            None => Err(no_such_job(machine, id)),
+        })
+        .await?
     }
 
     /// Waits up to `wait` for the job to change after `index`.
@@ -338,16 +453,19 @@ impl<'a> PendingRead<'a> {
         Ok(())
     }
 
-    fn locate_output(&self, job: &JobView) -> OutputLocation {
-        let (Status::Running, Some(fence), Some(worker)) = (job.status, job.fence, &job.worker)
-        else {
+    fn locate_output(&self, state: &OutputState) -> OutputLocation {
+        let job = &state.job;
+        // A reader without a position only looks at what is stored.
+        let is_running =
+            job.status == Status::Running || state.is_stopping && self.request.fence.is_some();
+        let (true, Some(fence), Some(worker)) = (is_running, job.fence, &job.worker) else {
             return if job.status.is_final() {
                 OutputLocation::Ended
             } else {
                 OutputLocation::Pending
             };
         };
-        if !matches!(job.body, Some(Body::Command(_))) {
+        if !state.is_command {
             return OutputLocation::External;
         }
         let view = self.ctx.shared.view.load();
@@ -361,7 +479,8 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Describes where the output of an unfinished job is.
-    fn output_location_response(job: &JobView, place: &OutputLocation) -> Output {
+    fn output_location_response(state: &OutputState, place: &OutputLocation) -> Output {
+        let job = &state.job;
         let (source, addr) = match place {
             OutputLocation::Ended | OutputLocation::Pending => (Source::None, None),
             OutputLocation::Local(_) => (Source::Live, None),
@@ -370,7 +489,10 @@ impl<'a> PendingRead<'a> {
         };
         Output {
             status: job.status,
-            attempt: job.attempt,
+            attempt: match (place, job.fence.and_then(|fence| state.ended_attempt(fence))) {
+                (OutputLocation::Ended | OutputLocation::Pending, _) | (_, None) => job.attempt,
+                (_, Some(stopping)) => stopping.number,
+            },
             fence: job.fence,
             worker: job.worker.clone(),
             source,
@@ -379,28 +501,23 @@ impl<'a> PendingRead<'a> {
             bytes: Bytes::new(),
             over: false,
             cut: false,
+            missed: false,
         }
     }
 
-    /// Returns a finished job's result to a reader that has all of the handler's log.
-    fn result_after_handler_log(&self, job: &JobView) -> Output {
-        let (from, bytes, cut) = (self.request.from, job.stdout(), job.is_stdout_cut());
-        Output {
-            from,
-            bytes,
-            cut,
-            source: Source::Kept,
-            over: true,
-            ..Self::output_location_response(job, &OutputLocation::Ended)
+    /// Returns what the reader lacks of the stored output of the last attempt, which has ended.
+    fn stored_output(&self, state: &OutputState) -> Output {
+        let (job, is_asked) = (&state.job, self.asks_for_last_attempt(state));
+        let location = Self::output_location_response(state, &OutputLocation::Ended);
+        let stored = Output { source: Source::Kept, over: true, ..location };
+        if is_asked && self.has_log {
+            // Only the handler's result is left.
+            let (from, bytes, cut) = (self.request.from, job.stdout(), job.is_stdout_cut());
+            return Output { from, bytes, cut, ..stored };
         }
-    }
-
-    /// Returns the stored output of a finished job.
-    fn stored_output(&self, job: &JobView) -> Output {
         let end = job.output.len() as u64;
-        let is_asked = job.fence.is_some() && job.fence == self.request.fence;
         // A handler's live log is not a prefix of its stored output, so the offset is of no use.
-        let is_handler = matches!(job.body, Some(Body::Payload(_))) && job.exit_code.is_none();
+        let is_handler = !state.is_command && job.exit_code.is_none();
         let cut = job.output_cut || is_handler && is_asked && self.request.from > 0;
         let from = match (is_asked, self.request.over) {
             (true, true) => end,
@@ -410,13 +527,6 @@ impl<'a> PendingRead<'a> {
             (true | false, _) => 0,
         };
         let start = usize::try_from(from).unwrap_or(usize::MAX).min(job.output.len());
-        Output {
-            from,
-            bytes: job.output.slice(start..),
-            source: Source::Kept,
-            over: true,
-            cut,
-            ..Self::output_location_response(job, &OutputLocation::Ended)
-        }
+        Output { from, bytes: job.output.slice(start..), cut, ..stored }
     }
 }

@@ -42,6 +42,7 @@ use crate::queue::index::workers::{Registry, Worker};
 use crate::queue::job;
 use crate::queue::job::{End, Job};
 use crate::queue::memo::Memo;
+use crate::queue::query::why_disk::OutputRoom;
 use crate::queue::queues::{Queue, Rules};
 use crate::queue::tokens::Keys;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -104,6 +105,8 @@ pub struct Machine {
     pub(in crate::queue) digests: OrdMap<Index, Digest>,
     /// The changes made by the current entry. Empty between entries.
     pub(in crate::queue) changes: Vec<Change>,
+    /// Set only in an image: see [`Machine::image_with_output_room`].
+    pub(in crate::queue) output_room: Option<OutputRoom>,
     /// See [`Machine::jobs_postponed_by_last_entry`].
     pub(in crate::queue) postponed: Memo<BTreeSet<JobId>>,
     /// See [`Machine::drain_finish_events`].
@@ -219,6 +222,7 @@ impl Machine {
             crons_fired: 0,
             digests: OrdMap::new(),
             changes: Vec::new(),
+            output_room: None,
             postponed: Memo::default(),
             ended_work: Memo::default(),
             ended_cron_jobs: Vec::new(),

@@ -308,7 +308,7 @@ impl<W> Replica<W> {
     /// Passes a request and an image of the current state to another thread, which builds the
     /// response.
     pub(super) fn respond_from_image(&mut self, waiter: W, request: Request) {
-        let image = Box::new(self.machine.clone().into());
+        let image = Box::new(self.image_for_read().into());
         self.out.answers.push((waiter, Answer::Image { image, request }));
     }
 

@@ -113,7 +113,7 @@ impl<W> Replica<W> {
     /// Returns this node's local state, for text mode and metrics.
     pub(super) fn local_state(&self) -> Look {
         Look {
-            machine: self.machine.clone(),
+            machine: self.image_for_read(),
             raft: self.raft.status(),
             cluster: self.cluster_status(),
             waiting: (self.waiters.len()

@@ -32,7 +32,7 @@ use crate::web::query::Query;
 use crate::web::relay_limits::RelayLimits;
 use crate::web::request::Call;
 use crate::web::response;
-use crate::web::state::Inner;
+use crate::web::state::{FOLLOWERS_MAX, Inner};
 use crate::web::{api, pages};
 use crate::wire::message::{Code, Refusal, Reply, Request as Message};
 
@@ -89,6 +89,7 @@ impl Pages {
             client,
             cluster: Cluster::default(),
             streams: Places::new(STREAMS_MAX),
+            followers: Places::new(FOLLOWERS_MAX),
             backups: Places::new(BACKUPS_MAX),
             hosts,
         });

@@ -9,6 +9,7 @@ use crate::needs::{EXT4, MOUNT_NAMESPACE, Test, tests};
 use crate::support::binary::raftq_binary;
 use crate::support::certificates::{Process, assert_contains};
 use crate::support::harness::{Cluster, scratch, until};
+use crate::support::http::get;
 use crate::support::probe::wait_listening;
 
 pub(crate) fn tests() -> Vec<Test> {
@@ -17,6 +18,7 @@ pub(crate) fn tests() -> Vec<Test> {
             file_system_reporting_zero_size_is_not_treated_as_full,
             inode_exhaustion_is_reported_and_recoverable,
             doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit,
+            why_names_a_full_disk,
         }
         [MOUNT_NAMESPACE, EXT4] => {
             certificates_survive_a_power_cut,
@@ -32,7 +34,11 @@ struct OnTmpfs {
 
 impl OnTmpfs {
     fn start(name: &str, options: &str) -> Self {
-        let mut cluster = Cluster::start(name, 1, &[]);
+        Self::start_with(name, options, &[])
+    }
+
+    fn start_with(name: &str, options: &str, flags: &[&str]) -> Self {
+        let mut cluster = Cluster::start(name, 1, flags);
         cluster.kill(1);
         let node = cluster.node_command(1);
         let script = format!("mount -t tmpfs -o mode=700,{options} none \"$0\" && exec \"$@\"");
@@ -106,6 +112,39 @@ fn doctor_reports_a_full_disk_if_a_snapshot_of_the_jobs_would_not_fit() {
     fs::write(node.data().join("filler"), vec![0; filler]).unwrap();
     node.wait_for_finding("nearly full");
     assert_contains(&node.doctor(), "FULL");
+}
+
+fn why_names_a_full_disk() {
+    let node = OnTmpfs::start_with("why disk", "size=200m", &["--segment", "16MiB"]);
+    node.cluster.ok(&["queue", "pause", "default"]);
+    // These failures use up the space that a full disk still allows for output.
+    let script = "head -c 1000000 /dev/zero; false";
+    let submit =
+        |_| node.cluster.ok(&["submit", "--keep-output", "1MiB", "--", "sh", "-c", script]);
+    let (ids, filler): (Vec<String>, _) =
+        ((0..12).map(submit).collect(), node.data().join("filler"));
+    let id = ids[11].trim();
+    let disk = rustix::fs::statvfs(node.data()).unwrap();
+    let bytes = usize::try_from(disk.f_bavail * disk.f_frsize).unwrap() - (18 << 20);
+    fs::write(&filler, vec![0; bytes]).unwrap();
+    node.wait_for_finding("nearly full");
+    node.cluster.ok(&["queue", "resume", "default"]);
+    let addr = node.cluster.addr(1);
+    until("no job starts", || {
+        let why = node.cluster.ok(&["why", id]);
+        let is_idle = node.cluster.ok(&["list", "--status", "running", "--json"]).is_empty();
+        (is_idle && why.contains("waiting for disk space")).then_some(())
+    });
+    for why in [
+        node.cluster.ok(&["why", id]),
+        node.cluster.text(1, &format!("why {id}\n")),
+        get(addr, &format!("/api/v1/jobs/{id}/why")).text(),
+        get(addr, &format!("/jobs/{id}")).text(),
+    ] {
+        assert!(why.contains("waiting for disk space") && !why.contains("Nothing blocks"), "{why}");
+    }
+    fs::remove_file(filler).unwrap();
+    until("the job runs", || (node.cluster.json(&["get", id])["status"] == "failed").then_some(()));
 }
 
 /// A copy of a mounted image has only what was synced. The journal does not commit by itself here.

@@ -7,6 +7,7 @@ use crate::cli::support::exit::Failure;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{AfterChunk, OutputCursor, may_be_command_job};
 use crate::client::output::Heard;
+use crate::jobs::job::PAST_MAX;
 use crate::types::{Fence, JobId};
 
 /// An offset that stands for the end of an attempt's output.
@@ -24,6 +25,8 @@ pub(in crate::cli) struct Follower<'a> {
     /// The next event is the stored part of an output that was shown in full.
     skips_excerpt: bool,
     is_incomplete: bool,
+    /// The reader has reported a gap, which the files may be able to fill.
+    has_gap: bool,
     /// Set at the first gap.
     is_command: Option<bool>,
 }
@@ -31,7 +34,8 @@ pub(in crate::cli) struct Follower<'a> {
 impl<'a> Follower<'a> {
     pub(in crate::cli) fn new(id: JobId, session: &'a Session) -> Self {
         let (position, is_command) = (None, None);
-        Self { session, id, position, skips_excerpt: false, is_incomplete: false, is_command }
+        let (skips_excerpt, is_incomplete, has_gap) = (false, false, false);
+        Self { session, id, position, skips_excerpt, is_incomplete, has_gap, is_command }
     }
 
     /// Returns whether a command has printed something that was not shown.
@@ -47,7 +51,14 @@ impl<'a> Follower<'a> {
     ) -> Result<(), Failure> {
         let offset = self.position.map_or(0, |position| position.offset);
         let skips_excerpt = std::mem::take(&mut self.skips_excerpt);
+        if std::mem::take(&mut self.has_gap) && !self.can_fill_gap_before(&event) {
+            show(Heard::Missed)?;
+        }
         match &event {
+            Heard::Missed => {
+                self.has_gap = true;
+                return Ok(());
+            }
             Heard::Waits => {
                 self.position.get_or_insert(OutputCursor::at_start(self.id, Fence(0)));
             }
@@ -71,6 +82,24 @@ impl<'a> Follower<'a> {
             }
         }
         show(event)
+    }
+
+    /// Returns whether the workers have reported every attempt that the reader has missed before
+    /// `event`. Their output is then in files, or is reported as dropped.
+    fn can_fill_gap_before(&mut self, event: &Heard) -> bool {
+        let (Heard::Attempt { fence: next, .. }, Some(position)) = (event, self.position) else {
+            return false;
+        };
+        if !self.may_have_output_files() {
+            return false;
+        }
+        let usage = self.session.client().usage(self.id);
+        let (Ok(usage), Ok(job)) = (usage, self.session.get(self.id)) else { return false };
+        let is_reported = |fence| usage.attempts.iter().any(|it| it.fence == fence);
+        let mut missed = job.past.iter().filter(|it| (position.fence..=*next).contains(&it.fence));
+        // The list of attempts is bounded, so it may not reach back to the reader's.
+        let reaches_back = is_reported(position.fence) || usage.attempts.len() <= PAST_MAX;
+        reaches_back && missed.all(|past| is_reported(past.fence))
     }
 
     fn may_have_output_files(&mut self) -> bool {

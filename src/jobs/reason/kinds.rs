@@ -212,6 +212,8 @@ reasons! {
         HasReservation = "has_reservation", blocks: false { worker: WorkerId }
         /// Many jobs of the queue are being changed at once.
         BulkOperation = "bulk_operation", blocks: true {}
+        /// The disks have no room for the output that the job may produce.
+        DiskFull = "disk_full", blocks: true {}
         /// Running jobs hold the slots that the job needs while they wait for other jobs.
         HoldersWaiting = "holders_waiting", blocks: false { running: u64, jobs: Vec<JobId> }
         /// Owners with less of a resource, or with fewer running jobs, come first.

@@ -40,15 +40,10 @@ pub(super) fn reserve_memory(ctx: &Ctx, request: &Request, bytes: usize) -> Resu
     hold.ok_or_else(|| full("the pending submits on this node have reached their size limit"))
 }
 
-/// Returns whether the response to a request is a job's output.
+/// Returns whether the response to a request is a job's output. A `READ_OUTPUT` may wait for long,
+/// so [`job_output::charge_to_budget`] reserves its memory later.
 fn reads_output(request: &Request) -> bool {
-    matches!(
-        request.plain(),
-        Request::ReadOutput(_)
-            | Request::ReadOutputAtLeader(_)
-            | Request::ReadAsAttempt { .. }
-            | Request::ReadFullOutput { .. }
-    )
+    matches!(request.plain(), Request::ReadAsAttempt { .. } | Request::ReadFullOutput { .. })
 }
 
 pub(super) fn submitted_job_count(request: &Request) -> u64 {

@@ -513,12 +513,8 @@ impl Session {
         if !is_relayed {
             self.dispatch_request(request, reply, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {
-            let reading = job_output::forward_read_to_leader(
-                Arc::clone(&self.ctx),
-                Arc::clone(&self.pass),
-                asked,
-            );
-            tasks::spawn(async move { reply.answer(reading.await.into()) });
+            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
+            self.answer_with_output(reply, job_output::forward_read_to_leader(ctx, pass, asked));
         } else {
             self.forwarder.send(&self.ctx, &self.pass, request, reply, epoch);
         }
@@ -549,17 +545,27 @@ impl Session {
         Ok(self.reply_handle(number).with_memory_reservation(lasting))
     }
 
+    fn answer_with_output(
+        &self,
+        reply: ReplyTo,
+        reading: impl Future<Output = Reply> + Send + 'static,
+    ) {
+        let budget = self.ctx.bytes_listed.clone();
+        tasks::spawn(async move {
+            reply.answer(job_output::charge_to_budget(reading.await, &budget).into());
+        });
+    }
+
     fn dispatch_request(&mut self, request: Request, reply: ReplyTo, arrived: Ticks) {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.add_submit_to_batch(job, reply, bytes, arrived);
         } else if let Request::ReadOutputAtLeader(asked) = request {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
-            let reading = job_output::read_following_redirect(ctx, pass, asked);
-            tasks::spawn(async move { reply.answer(reading.await.into()) });
+            self.answer_with_output(reply, job_output::read_following_redirect(ctx, pass, asked));
         } else if let Request::ReadOutput(asked) = request {
             let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
-            tasks::spawn(async move { reply.answer(reading.await.into()) });
+            self.answer_with_output(reply, reading);
         } else if let Request::ReadFullOutput { id, fence, from, relayed } = *request.plain() {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             let reading = full_output::serve_read(ctx, pass, (id, fence), from, relayed);

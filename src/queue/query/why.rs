@@ -91,15 +91,18 @@ impl Machine {
             Availability::Full(reason) => (None, Some(reason)),
             Availability::Free | Availability::Avoided => (None, None),
         };
-        let (group_limit, mut reservation) =
-            (self.group_limit_reason(job), self.reservation_reason(job));
+        let group_limit = self.group_limit_reason(job);
+        let (mut reservation, reserved) = self.reservation_reasons(job);
+        // Another job's reservation matters to a job with its own only if it would fit there now.
+        let reserved = reserved.filter(|_| is_free || reservation.is_none());
+        let has_reservation = reservation.is_some();
+        let awaits_room = has_reservation || reserved.is_some();
         let shortage = Shortage {
-            workers: full.is_some() || reservation.is_some(),
+            workers: full.is_some() || awaits_room,
             queue_limit: limit.is_some(),
             queue_rate: rate.is_some(),
             group_limit: group_limit.is_some(),
         };
-        let has_reservation = matches!(reservation, Some(JobReason::HasReservation { .. }));
         let fair_share = self.fair_share_reason(job, shortage, has_reservation);
         if let Some(JobReason::HasReservation { text, worker }) = &mut reservation
             && fair_share.is_some()
@@ -107,7 +110,7 @@ impl Machine {
             *text = format!("It is next on worker {worker}, unless another owner goes first.");
         }
         // While another worker is free, the job is about to start there.
-        let account = self.owner_account_reason(job).filter(|_| !is_free || reservation.is_some());
+        let account = self.owner_account_reason(job).filter(|_| !is_free || awaits_room);
         let found = [
             self.has_stale_checkpoints(job).then(|| stale_inputs_reason(job.id)),
             self.deadlock_reason(job),
@@ -133,9 +136,11 @@ impl Machine {
             self.last_slot_reserved_reason(job),
             self.suspect_isolation_reason(job),
             self.is_blocked_by_bulk(&job.queue).then(bulk_operation_reason),
+            self.disk_full_reason(job),
             limit.map(|limit| JobReason::AtLimit { running, limit }),
             rate.map(|(until_ms, rate)| JobReason::Rate { until_ms, rate }),
             full,
+            reserved,
             reservation,
             self.slots_held_by_waiters_reason(job, shortage),
             self.jobs_ahead_reason(job, shortage),
@@ -143,10 +148,9 @@ impl Machine {
             self.round_robin_reason(job, shortage),
         ];
         let mut reasons: Vec<JobReason> = found.into_iter().flatten().collect();
-        if !reasons
-            .iter()
-            .any(|it| it.blocks_assignment() || matches!(it, JobReason::Behind { .. }))
-        {
+        let delays =
+            |it: &JobReason| it.blocks_assignment() || matches!(it, JobReason::Behind { .. });
+        if !has_reservation && !reasons.iter().any(delays) {
             reasons.push(JobReason::Next);
         }
         let expires = self.expires_at(job).map(|at| self.calendar.to_wall_time(at));

@@ -194,14 +194,15 @@ impl Machine {
         })
     }
 
-    /// Names the worker that is reserved for a ready job, or the job for which its room is.
-    pub(super) fn reservation_reason(&self, job: &Job) -> Option<JobReason> {
+    /// Names the workers that are reserved for a ready job, and the job for which its room is.
+    pub(super) fn reservation_reasons(&self, job: &Job) -> (Option<JobReason>, Option<JobReason>) {
         if !job.is_ready() || self.indexes.size_counts().is_empty() {
-            return None;
+            return (None, None);
         }
         let (all, is_waiting) = simulate_reservations(self, job.id);
-        let mut own = all.iter().filter(|it| it.job == job.id).map(|it| &it.worker);
-        if let Some(worker) = own.next() {
+        let (own, others): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.job == job.id);
+        let mut own = own.iter().map(|it| &it.worker);
+        let own = own.next().map(|worker| {
             let mut text = format!(
                 "Worker {worker} is reserved for it: later jobs get only what this job leaves over."
             );
@@ -209,8 +210,12 @@ impl Machine {
             if !others.is_empty() {
                 text += &format!(" Its jobs run long, so also reserved: {}.", others.join(", "));
             }
-            return Some(JobReason::HasReservation { text, worker: worker.clone() });
-        }
+            JobReason::HasReservation { text, worker: worker.clone() }
+        });
+        (own, is_waiting.then(|| self.reserved_for_other_reason(job, &others)).flatten())
+    }
+
+    fn reserved_for_other_reason(&self, job: &Job, all: &[Reservation]) -> Option<JobReason> {
         let size = job.slots_and_needs();
         let has_room = |it: &&Reservation| {
             self.registry.get(&it.worker).is_some_and(|it| {
@@ -226,7 +231,7 @@ impl Machine {
             })
         };
         let found = all.iter().find(has_room).or_else(|| all.iter().find(shares_limit));
-        let Reservation { job: other, worker } = found.filter(|_| is_waiting)?;
+        let Reservation { job: other, worker } = found?;
         let other = self.jobs.get(other)?;
         // The caller's token may be limited to this job's queue.
         let id = (other.queue == job.queue).then_some(other.id);

@@ -3,6 +3,8 @@
 
 use crate::jobs::command::Pair;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
+use crate::queue::machine::Machine;
+use crate::queue::query::why_disk::OutputRoom;
 use crate::raft::quorum::majority;
 use crate::replica::core::Replica;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -166,8 +168,24 @@ impl<W> Replica<W> {
 
     fn output_limit(&self, id: JobId) -> u64 {
         let limit = self.machine.job(id).map_or(0, |job| job.options().output_limit() as u64);
-        // The simulator's segments are smaller than an output.
-        limit.min(self.capacity.disk.segment_bytes / 16)
+        limit.min(self.attempt_output_bytes_max())
+    }
+
+    /// The simulator's segments are smaller than an output.
+    fn attempt_output_bytes_max(&self) -> u64 {
+        self.capacity.disk.segment_bytes / 16
+    }
+
+    /// Returns an image of the queue for a read, which can explain a wait for disk space.
+    pub(in crate::replica) fn image_for_read(&self) -> Machine {
+        // A follower knows only its own disk and the leader's.
+        let of_leader =
+            self.raft.leader().map_or(u64::MAX, |id| self.disk_bytes_free_for_output(id));
+        let room = (!self.has_room_for_max_outputs(1)).then(|| OutputRoom {
+            free_bytes: self.quorum_disk_bytes_free_for_output().min(of_leader),
+            attempt_bytes_max: self.attempt_output_bytes_max(),
+        });
+        self.machine.image_with_output_room(room)
     }
 
     /// Returns whether a follower's disk is full, and the others form a majority with room. A

@@ -112,8 +112,7 @@ pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
     let wait = call.query.by("wait", values::duration)?;
     call.query.end()?;
     rights::check(&call.pass, &Request::Watch(watch.clone()))?;
-    let kind = call.headers.get(ACCEPT).and_then(|kind| kind.to_str().ok()).unwrap_or_default();
-    if kind.contains("text/event-stream") {
+    if accepts_event_stream(&call) {
         return stream_events(call, watch).await;
     }
     watch.wait_ms = wait_ms(wait);
@@ -128,6 +127,11 @@ pub(super) async fn get(mut call: Call) -> Result<Events, Refusal> {
     }
 }
 
+pub(super) fn accepts_event_stream(call: &Call) -> bool {
+    let kind = call.headers.get(ACCEPT).and_then(|kind| kind.to_str().ok());
+    kind.is_some_and(|kind| kind.contains("text/event-stream"))
+}
+
 /// The event stream of one client.
 struct Changes {
     ctx: Arc<Ctx>,
@@ -138,8 +142,11 @@ struct Changes {
 }
 
 async fn stream_events(call: Call, mut watch: Watch) -> Result<Events, Refusal> {
-    let place = call.site.streams.take();
-    let place = place.ok_or_else(|| Refusal::exhausted("too many open event streams", 1000))?;
+    let full = || Refusal::exhausted("too many open event streams", 1000);
+    let place = match watch.job {
+        Some(_) => call.site.admit_follower()?,
+        None => call.site.streams.take().ok_or_else(full)?,
+    };
     // The first poll returns immediately with the start position. The poll fails if that position
     // has expired.
     let Watched { events, next } = match poll_watch(&call.ctx, watch.clone()).await {

@@ -132,8 +132,16 @@ macro_rules! raw_outputs {
 }
 
 raw_outputs! {
-    /// Plain text, which may be streamed.
+    /// Plain text.
     Text = |operation| operation.add_response_content("text/plain", json!({ "type": "string" }));
+    /// A job's output, which may be streamed.
+    JobOutput = |operation| {
+        operation.add_response_content("text/plain", json!({ "type": "string" }));
+        let about = "Server-sent events, whose data are the objects of `raftq logs --json`. The \
+            last one has the job's `status`.";
+        let stream = json!({ "type": "string", "description": about });
+        operation.add_response_content("text/event-stream", stream);
+    };
     /// The bytes of a job's result.
     ResultBytes = |operation| {
         describe_binary_response(operation);

@@ -11,12 +11,13 @@ use crate::types::{Fence, JobId, WorkerId};
 
 /// At most this many `READ_OUTPUT` requests may wait on one node. Further requests get
 /// `RESOURCE_EXHAUSTED`. Requests that do not wait are not counted.
-pub const FOLLOWERS_MAX: usize = 256;
+pub const FOLLOWERS_MAX: usize = 65_536;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutput {
     pub id: JobId,
-    /// The attempt to continue reading. `None` reads the most recent attempt from its start.
+    /// The attempt to continue reading. `None` reads the most recent attempt from its start. So
+    /// does 0 with `over`, but the response then says if there were earlier attempts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
     /// Byte offset in that attempt's output.
@@ -36,7 +37,7 @@ pub struct ReadOutput {
 pub enum Source {
     /// There is no output yet, because the job is pending.
     None,
-    /// The output is on the responding node, which is running the attempt.
+    /// The output of an attempt of an unfinished job.
     Live,
     /// The output is on the node at `addr`, which is running the attempt.
     Elsewhere,
@@ -71,4 +72,7 @@ pub struct Output {
     /// The stored output is truncated, so `from` is meaningless.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cut: bool,
+    /// Output may be missing between the requested position and `bytes`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub missed: bool,
 }

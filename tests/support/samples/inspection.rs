@@ -77,6 +77,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         bytes: "two of five\n".into(),
         over: false,
         cut: false,
+        missed: false,
     };
     let elsewhere = Output {
         source: Source::Elsewhere,

@@ -12,14 +12,14 @@ use crate::support::http::{call, get, leader_metrics, request};
 const DAY_MS: u64 = 86_400_000;
 
 /// A node with one HTTP worker.
-struct Rig {
+pub(super) struct Rig {
     _heartbeats: Heartbeats,
     incarnation: Value,
-    cluster: Cluster,
+    pub(super) cluster: Cluster,
 }
 
 impl Rig {
-    fn start(name: &str) -> Self {
+    pub(super) fn start(name: &str) -> Self {
         let cluster = Cluster::start(name, 1, &["--slots", "0"]);
         let worker = json!({"queues": ["q"], "slots": 2});
         let registered = call(cluster.addr(1), "POST", "workers/w:register", &worker).json();
@@ -31,19 +31,19 @@ impl Rig {
         }
     }
 
-    fn post(&self, path: &str, body: &Value) -> Value {
+    pub(super) fn post(&self, path: &str, body: &Value) -> Value {
         let answer = call(self.cluster.addr(1), "POST", path, body);
         assert!(answer.status < 300, "{path}: {}", answer.text());
         answer.json()
     }
 
-    fn submit(&self) -> String {
+    pub(super) fn submit(&self) -> String {
         let job = json!({"queue": "q", "payload": "x", "retries": 1, "backoff": "0s"});
         self.post("jobs", &job)["id"].as_str().unwrap().into()
     }
 
     /// Waits until a job is assigned, and returns its fence.
-    fn reserve(&self, id: &str) -> Value {
+    pub(super) fn reserve(&self, id: &str) -> Value {
         let body = json!({"incarnation": self.incarnation, "max": 2, "wait": "1s"});
         until("the job is assigned", || {
             let reserved = self.post("workers/w:reserve", &body);
@@ -57,7 +57,7 @@ impl Rig {
         self.post("workers/w:report", &json!({"jobs": [end]}));
     }
 
-    fn wait_for(&self, id: &str, fence: &Value, name: &str, sleep: bool) -> Value {
+    pub(super) fn wait_for(&self, id: &str, fence: &Value, name: &str, sleep: bool) -> Value {
         let wait = json!({"fence": fence, "name": name, "timeout_ms": DAY_MS, "sleep": sleep});
         self.post(&format!("jobs/{id}:wait-for"), &wait)
     }

@@ -368,7 +368,10 @@ class Client:
         start, over, told, heard = 0, False, False, 0
         while True:
             body: Map = {"id": job_id, "wait_ms": WAIT_SLICE_MS if follow and told else 0}
-            body.update({} if fence is None else {"fence": fence, "from": start, "over": over})
+            if fence is not None:
+                body.update({"fence": fence, "from": start, "over": over})
+            elif follow:  # before the first attempt, so that the node reports any that are missed
+                body.update({"fence": 0, "over": True})
             began, position = time.monotonic(), (fence, over)
             if node is None:
                 answer = self.call(READ_OUTPUT, body)
@@ -386,6 +389,8 @@ class Client:
             source, data = answer["source"], answer.get("bytes", b"")
             told = told or source != "elsewhere"
             node = answer["addr"] if source == "elsewhere" else node
+            if answer.get("missed"):
+                log.warning("job %s: output may be missing: an attempt ended before it was read", job_id.hex())
             if answer.get("fence") not in (None, fence) and source in ("live", "later", "kept"):
                 fence, start, over = answer["fence"], 0, False
                 log.info("job %s: attempt %d at %s", job_id.hex(), answer["attempt"], answer.get("worker"))

@@ -274,6 +274,22 @@ fn reservation_leaves_unneeded_resources_to_other_jobs_and_is_explained() {
 }
 
 #[test]
+fn job_with_a_reservation_names_the_reservation_that_blocks_it() {
+    let mut rig = with_workers(&[("a", 4, ""), ("b", 2, "")]);
+    let running = [(); 2].map(|()| submit(&mut rig, "q", Options::default()));
+    assert_eq!(rig.start_scheduled_jobs(), running);
+    let large = submit(&mut rig, "q", sized_options(4, ""));
+    let medium = submit(&mut rig, "q", sized_options(2, ""));
+    assert_eq!(rig.start_scheduled_jobs(), NONE);
+    let why = why(&rig, medium);
+    assert!(why.contains(&format!("Worker a is reserved for job {}", id(large))), "{why}");
+    assert!(
+        why.contains("Worker b is reserved for it") && !why.contains("Nothing blocks"),
+        "{why}"
+    );
+}
+
+#[test]
 fn worker_is_not_reserved_for_a_large_job_while_its_job_awaits_a_child() {
     let mut rig = with_workers(&[("a", 2, "")]);
     let parent = submit(&mut rig, "q", Options::default());

@@ -9,6 +9,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::QueueChange;
+use crate::jobs::reason::JobReason;
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::Class;
 use crate::queue::index::resources::WorkerCapacity;
@@ -270,6 +271,21 @@ fn job_that_fits_a_free_worker_starts_unless_that_worker_is_reserved() {
                     "job {} is overlooked",
                     number(job.id)
                 );
+            }
+        });
+    }
+}
+
+#[test]
+fn job_that_the_scheduler_leaves_pending_is_never_explained_as_next() {
+    for seed in (0..sample_or_full(10, 40)).filter(|seed| seed % 4 < 2) {
+        run(seed, seed % 8 < 4, |machine| {
+            if !scheduled_pairs(machine).is_empty() {
+                return;
+            }
+            for job in machine.jobs.values().filter(|job| job.status == Status::Pending) {
+                let reasons = machine.explain_job(job.id).unwrap().reasons;
+                assert!(!reasons.contains(&JobReason::Next), "job {}: {reasons:?}", number(job.id));
             }
         });
     }

@@ -131,9 +131,9 @@ pub(super) fn outputs() -> impl Strategy<Value = Reply> {
         Just(Source::Kept),
     ];
     let whose = (status(), any::<u32>(), option::of(number()), option::of(worker()));
-    let bytes = (number(), vec(any::<u8>(), 0..99), any::<bool>(), any::<bool>());
+    let bytes = (number(), vec(any::<u8>(), 0..99), any::<[bool; 3]>());
     (whose, source, option::of("[a-z.]{1,20}:[0-9]{1,4}"), bytes).prop_map(
-        |((status, attempt, fence, worker), source, addr, (from, bytes, over, cut))| {
+        |((status, attempt, fence, worker), source, addr, (from, bytes, [over, cut, missed]))| {
             let (fence, bytes) = (fence.map(Fence), bytes.into());
             Reply::Output(Box::new(Output {
                 status,
@@ -146,6 +146,7 @@ pub(super) fn outputs() -> impl Strategy<Value = Reply> {
                 bytes,
                 over,
                 cut,
+                missed,
             }))
         },
     )

@@ -1,5 +1,7 @@
 //! Reads a job's output from the node that runs it, across attempts.
 
+pub(crate) mod parts;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -43,6 +45,9 @@ const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
 pub enum Heard {
     /// The job is waiting for a worker.
     Waits,
+    /// Output may be missing here, because an attempt ended before the reader had all of it. Only
+    /// a job's last attempt is stored.
+    Missed,
     /// The following events belong to this attempt.
     Attempt {
         /// The attempt number.
@@ -82,6 +87,8 @@ pub struct OutputReader {
     is_full: bool,
     /// The attempt being read.
     fence: Option<Fence>,
+    /// Its number, or 0.
+    attempt: u32,
     /// Offset of the attempt's next byte.
     from: u64,
     /// Bytes of the attempt received so far.
@@ -119,6 +126,7 @@ impl Client {
             follows: false,
             is_full: false,
             fence: None,
+            attempt: 0,
             from: 0,
             received_bytes: 0,
             over: false,
@@ -190,8 +198,11 @@ impl OutputReader {
     /// the attempt's node did not respond.
     async fn poll_node(&mut self) -> Result<Option<Output>, Error> {
         let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
-        let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
-        let read = ReadOutput { id, fence, from, over, wait_ms };
+        // A follower starts before the first attempt, so that the node reports any that it misses.
+        let is_at_start = self.follows && self.fence.is_none();
+        let (fence, over) =
+            if is_at_start { (Some(Fence(0)), true) } else { (self.fence, self.over) };
+        let read = ReadOutput { id: self.id, fence, from: self.from, over, wait_ms };
         if self.is_relayed
             && let Some(output) = self.poll_through_leader(read.clone()).await
         {
@@ -253,7 +264,10 @@ impl OutputReader {
             output;
         let was_over = self.over && fence == self.fence;
         if let Some(fence) = fence.filter(|fence| self.fence != Some(*fence)) {
-            (self.fence, self.from, self.over) = (Some(fence), 0, false);
+            if self.follows && attempt > self.attempt.saturating_add(1) {
+                self.events.push_back(Heard::Missed);
+            }
+            (self.fence, self.attempt, self.from, self.over) = (Some(fence), attempt, 0, false);
             self.events.push_back(Heard::Attempt { attempt, fence, worker: worker.clone() });
         }
         if fence.is_some() && !was_over {
@@ -274,8 +288,8 @@ impl OutputReader {
             if self.over && self.follows {
                 return;
             }
-        } else if fence.is_none() && !std::mem::replace(&mut self.emitted.waiting, true) {
-            self.events.push_back(Heard::Waits);
+        } else if fence.is_none() {
+            self.emit_waits_once();
         }
         self.not_before = clock::now().after(FULL_POLL_PAUSE);
         if !self.follows || status.is_final() && !running {
@@ -288,12 +302,11 @@ impl OutputReader {
         let before = self.state_for_change_detection();
         // A redirect to another node does not report the job's state.
         self.knows_state |= output.source != Source::Elsewhere;
+        self.events.extend(output.missed.then_some(Heard::Missed));
         match output.source {
             Source::None => {
                 self.emit_failed_attempt(&output);
-                if !std::mem::replace(&mut self.emitted.waiting, true) {
-                    self.events.push_back(Heard::Waits);
-                }
+                self.emit_waits_once();
                 self.finish_unless_following(output.status);
             }
             Source::Elsewhere => self.node = output.addr.map(|addr| Addr::from(addr.as_str())),
@@ -309,6 +322,12 @@ impl OutputReader {
         }
         if before == self.state_for_change_detection() {
             self.not_before = clock::now().after(POLL_PAUSE);
+        }
+    }
+
+    fn emit_waits_once(&mut self) {
+        if !std::mem::replace(&mut self.emitted.waiting, true) {
+            self.events.push_back(Heard::Waits);
         }
     }
 
@@ -345,7 +364,8 @@ impl OutputReader {
     fn emit_live_output(&mut self, output: Output) {
         self.reset_and_emit_if_new_attempt(&output);
         self.emitted.lost = false;
-        let Output { from, mut bytes, over, status, .. } = output;
+        let Output { from, mut bytes, over, status, cut, .. } = output;
+        self.events.extend(cut.then_some(Heard::End));
         let has_news = !bytes.is_empty();
         if !self.follows {
             let left = UNFOLLOWED_BYTES_MAX.saturating_sub(self.received_bytes);
@@ -353,6 +373,9 @@ impl OutputReader {
         }
         self.emit_bytes(from, bytes);
         self.over |= over;
+        if over && status == Status::Pending {
+            self.emit_waits_once();
+        }
         if !has_news || self.over || self.received_bytes >= UNFOLLOWED_BYTES_MAX {
             self.finish_unless_following(status);
         }
@@ -412,6 +435,7 @@ mod tests {
                     bytes: vec![0; 100_000].into(),
                     over: false,
                     cut: false,
+                    missed: false,
                 });
             }
             assert_eq!((reader.received_bytes, reader.is_done), (expected, !follows));
