@@ -1,7 +1,8 @@
-//! How calls, checkpoints, corrections, signals and workflows appear in JSON and in words.
+//! How calls, checkpoints, corrections, output, signals and workflows appear in JSON and in words.
 
 pub(crate) mod calls;
 pub(crate) mod checkpoints;
 pub(crate) mod correction;
+pub(crate) mod output;
 pub(crate) mod signals;
 pub(crate) mod workflow;

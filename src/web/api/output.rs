@@ -18,7 +18,7 @@ use hyper::header::HeaderValue;
 
 use crate::client::error::Error;
 use crate::client::output::Heard;
-use crate::client::output::parts::{MISSED_NOTICE, PartEncoder};
+use crate::format::shapes::output::{MISSED_NOTICE, PartEncoder};
 use crate::net::permits::Place;
 use crate::types::JobId;
 use crate::web::api::arrays;

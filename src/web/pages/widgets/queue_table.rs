@@ -9,7 +9,7 @@ use crate::types::QueueName;
 use crate::web::pages::charts;
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::search::ready_since;
-use crate::web::pages::widgets::buttons::button;
+use crate::web::pages::widgets::buttons::pause_and_resume_buttons;
 use crate::web::pages::widgets::display::{
     badge, format_age, format_job_count, number, screen_reader_column_heading,
 };
@@ -72,7 +72,7 @@ fn queue_row(seen: &PageState<'_>, frame: &PageContext, name: &QueueName, queue:
             td .end .zero[rate == Some(0)] data-label="jobs/min" {
                 (rate.map(number).unwrap_or_default())
             }
-            td .buttons { (pause_or_resume_button(frame, name, &rules)) }
+            td .buttons { (pause_and_resume_buttons(frame, name, &rules)) }
         }
     }
 }
@@ -95,14 +95,4 @@ pub(crate) fn rule_badges(rules: &Rules) -> Markup {
 
 pub(crate) fn rate_text(rate: Rate) -> String {
     format!("{}/{}", rate.count, format_ms(rate.per_ms))
-}
-
-pub(crate) fn pause_or_resume_button(
-    frame: &PageContext,
-    name: &QueueName,
-    rules: &Rules,
-) -> Markup {
-    let is_open = rules.paused_ms.is_none() && rules.draining_ms.is_none();
-    let (label, action) = if is_open { ("Pause", "pause") } else { ("Resume", "resume") };
-    button(frame, label, action, &[("queue", name.as_str())])
 }

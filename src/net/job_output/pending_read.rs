@@ -1,26 +1,23 @@
-//! Serves a job's output from this node's worker or, through the leader, from an external worker.
-//! Redirects to the node that runs the job otherwise.
+//! One read of a job's output: finds the attempt, waits for its bytes, and detects gaps.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_std::task::sleep;
 use bytes::Bytes;
-use futures::future::{Either, select};
 
 use crate::jobs::access::Pass;
 use crate::jobs::change::Position;
 use crate::jobs::job::Status;
-use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::output_source::Printed;
 use crate::net::replica_queries;
 use crate::net::session::{admission, forward};
-use crate::net::shared::{Budget, Ctx, Hold};
+use crate::net::shared::Ctx;
 use crate::queue::query::output::OutputState;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Fence, Index, TICK_MS, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch};
-use crate::wire::output::{FOLLOWERS_MAX, Output, ReadOutput, Source};
+use crate::wire::output::{Output, ReadOutput, Source};
 use crate::wire::rights;
 
 /// Longest pause between checks whether an assigned command has started on this node. The pause
@@ -32,10 +29,6 @@ const WORKER_POLL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A waiting reader checks this often whether an external worker has started to serve output.
 const WORKER_RECHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Approximate maximum size of one response. The built-in worker returns at most this many bytes
-/// per read.
-pub const PIECE_BYTES: usize = 64 << 10;
 
 /// Where a job's output is.
 enum OutputLocation {
@@ -74,89 +67,8 @@ enum Step {
     Wait(Duration),
 }
 
-/// Responds to a request for a job's output.
-///
-/// A waiting request takes one of the node's [`FOLLOWERS_MAX`] slots, and is rejected if none is
-/// free. The output bypasses the Raft thread, which only reports where the job is.
-pub async fn read(ctx: Arc<Ctx>, pass: Arc<Pass>, asked: ReadOutput) -> Reply {
-    let waits = asked.wait_ms > 0;
-    let place = if waits { ctx.followers.take() } else { None };
-    if waits && place.is_none() {
-        let text = format!("too many requests are waiting for output (limit {FOLLOWERS_MAX})");
-        return Reply::Refused(Refusal::exhausted(text, 1000));
-    }
-    let draining = ctx.stop.draining();
-    let reading = Box::pin(async {
-        let reading = PendingRead::new(&ctx, &pass, asked);
-        if pass.is_bound() {
-            // `run` may read from the worker without looking up the job and its queue.
-            reading.fetch_job().await?;
-        }
-        reading.wait_for_output().await
-    });
-    match select(reading, Box::pin(draining.recv())).await {
-        Either::Left((Ok(output), _)) => Reply::Output(Box::new(output)),
-        Either::Left((Err(refusal), _)) => Reply::Refused(refusal),
-        Either::Right(_) => Reply::Refused(admission::stopping()),
-    }
-}
-
-/// Like [`read`], but asks the node that runs the job, for a client that cannot reach that node.
-pub(super) async fn read_following_redirect(
-    ctx: Arc<Ctx>,
-    pass: Arc<Pass>,
-    asked: ReadOutput,
-) -> Reply {
-    let request = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
-    let reply = read(Arc::clone(&ctx), pass, request.clone()).await;
-    // A redirect shows that the caller may read the job.
-    if let Reply::Output(output) = &reply
-        && let Some(addr) = &output.addr
-        && let Some(source) = ctx.lanes.output_relay().full_output_source()
-        && let Ok(relayed) = source.request(addr, Request::ReadOutput(request)).await
-    {
-        return relayed;
-    }
-    reply
-}
-
-/// Passes a read to the leader, which sees only this node's rights. The caller's are checked here.
-pub(super) async fn forward_read_to_leader(
-    ctx: Arc<Ctx>,
-    pass: Arc<Pass>,
-    asked: ReadOutput,
-) -> Reply {
-    if pass.is_bound()
-        && let Err(refusal) = PendingRead::new(&ctx, &pass, asked.clone()).fetch_job().await
-    {
-        return Reply::Refused(refusal);
-    }
-    forward::forward_to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
-}
-
-/// Counts a response's output against `budget` until it is sent, because a client may not read.
-pub(super) fn charge_to_budget(mut reply: Reply, budget: &Budget) -> Reply {
-    struct Charged(Bytes, #[expect(dead_code, reason = "released on drop")] Hold);
-
-    impl AsRef<[u8]> for Charged {
-        fn as_ref(&self) -> &[u8] {
-            &self.0
-        }
-    }
-
-    if let Reply::Output(output) = &mut reply {
-        let Some(hold) = budget.hold(output.bytes.len()) else {
-            return Reply::Refused(admission::full(
-                "this node is already sending too much job output",
-            ));
-        };
-        output.bytes = Bytes::from_owner(Charged(std::mem::take(&mut output.bytes), hold));
-    }
-    reply
-}
-
 /// A request in progress.
-struct PendingRead<'a> {
+pub(super) struct PendingRead<'a> {
     ctx: &'a Ctx,
     pass: &'a Arc<Pass>,
     request: ReadOutput,
@@ -169,7 +81,7 @@ struct PendingRead<'a> {
 }
 
 impl<'a> PendingRead<'a> {
-    fn new(ctx: &'a Ctx, pass: &'a Arc<Pass>, request: ReadOutput) -> Self {
+    pub(super) fn new(ctx: &'a Ctx, pass: &'a Arc<Pass>, request: ReadOutput) -> Self {
         let now_ms = (ctx.shared.clock)().0.saturating_mul(TICK_MS);
         let deadline_ms = now_ms.saturating_add(request.wait_ms);
         let poll_interval = Duration::from_millis(TICK_MS);
@@ -181,7 +93,7 @@ impl<'a> PendingRead<'a> {
         Duration::from_millis(self.deadline_ms.saturating_sub(now_ms))
     }
 
-    async fn wait_for_output(mut self) -> Result<Output, Refusal> {
+    pub(super) async fn wait_for_output(mut self) -> Result<Output, Refusal> {
         // The node that runs the attempt can continue a read without a leader.
         if let Some(fence) = self.request.fence.filter(|_| !self.request.over)
             && let Some(output) = self.read_from_built_in_worker(fence, self.request.from).await?
@@ -423,7 +335,7 @@ impl<'a> PendingRead<'a> {
     }
 
     /// Returns the job, if the caller may see it.
-    async fn fetch_job(&self) -> Result<OutputState, Refusal> {
+    pub(super) async fn fetch_job(&self) -> Result<OutputState, Refusal> {
         let (id, pass) = (self.request.id, Arc::clone(self.pass));
         replica_queries::brief(self.ctx, move |machine| match machine.job(id) {
             Some(job) if pass.is_for(&job.queue) => {

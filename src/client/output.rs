@@ -1,7 +1,5 @@
 //! Reads a job's output from the node that runs it, across attempts.
 
-pub(crate) mod parts;
-
 use std::collections::VecDeque;
 use std::time::Duration;
 
