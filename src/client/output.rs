@@ -43,7 +43,7 @@ const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
 pub enum Heard {
     /// The job is waiting for a worker.
     Waits,
-    /// Output may be missing here, because an attempt ended before the reader had all of it. Only
+    /// Output may be missing here, because an attempt ended before a follower had all of it. Only
     /// a job's last attempt is stored.
     Missed,
     /// The following events belong to this attempt.
@@ -196,11 +196,8 @@ impl OutputReader {
     /// the attempt's node did not respond.
     async fn poll_node(&mut self) -> Result<Option<Output>, Error> {
         let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
-        // A follower starts before the first attempt, so that the node reports any that it misses.
-        let is_at_start = self.follows && self.fence.is_none();
-        let (fence, over) =
-            if is_at_start { (Some(Fence(0)), true) } else { (self.fence, self.over) };
-        let read = ReadOutput { id: self.id, fence, from: self.from, over, wait_ms };
+        let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
+        let read = ReadOutput { id, fence, from, over, wait_ms };
         if self.is_relayed
             && let Some(output) = self.poll_through_leader(read.clone()).await
         {
@@ -300,7 +297,7 @@ impl OutputReader {
         let before = self.state_for_change_detection();
         // A redirect to another node does not report the job's state.
         self.knows_state |= output.source != Source::Elsewhere;
-        self.events.extend(output.missed.then_some(Heard::Missed));
+        self.events.extend((output.missed && self.follows).then_some(Heard::Missed));
         match output.source {
             Source::None => {
                 self.emit_failed_attempt(&output);

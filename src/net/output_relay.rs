@@ -17,8 +17,11 @@ use crate::tasks;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::output::relay::{Found, OutputAnswer, OutputRead};
 
-/// Maximum unanswered reads on a node. This exceeds the number of readers that may wait.
-const READS_MAX: usize = 1024;
+/// Maximum unanswered reads on a node. The limit exceeds the HTTP followers of seven nodes.
+const READS_MAX: usize = 8192;
+
+/// Followers cannot take this many of [`READS_MAX`], so that other reads still succeed.
+const READS_RESERVED: usize = 1024;
 
 /// Maximum time that one read waits for output. With [`RESPONSE_TIMEOUT`], it is below the timeout
 /// of a request that a follower forwards.
@@ -199,7 +202,7 @@ impl OutputRelay {
             let _is_awake = state.active_poller(worker)?.wake.try_send(());
             let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(u64::MAX);
             let read = OutputRead { ticket, job, fence, from, wait_ms, full };
-            if state.reads.len() >= READS_MAX {
+            if state.reads.len() >= READS_MAX - if wait.is_zero() { 0 } else { READS_RESERVED } {
                 return Some(read.empty_response(Found::Busy));
             }
             let (worker, delivery) = (worker.clone(), Delivery::Queued);
@@ -284,9 +287,10 @@ mod tests {
         let read = || Box::pin(relay.read_live_output(&worker, ATTEMPT, 0, LONG));
         assert_eq!(read().now_or_never(), Some(None));
         assert_eq!(relay.wait_for_read_request(&worker, LONG).now_or_never(), None);
-        let mut reads: Vec<_> = (0..READS_MAX).map(|_| read()).collect();
+        let mut reads: Vec<_> = (READS_RESERVED..READS_MAX).map(|_| read()).collect();
         assert!(reads.iter_mut().all(|read| read.now_or_never().is_none()));
         assert_eq!(read().now_or_never(), Some(Some(Printed::Busy)));
+        assert_eq!(relay.read_full_output(&worker, ATTEMPT, 0).now_or_never(), None);
         drop(reads);
         assert!(relay.lock_state().reads.is_empty());
     }

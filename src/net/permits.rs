@@ -87,8 +87,10 @@ impl Default for Images {
 pub struct Readers {
     /// For lists and web pages.
     pub lists: Images,
-    /// For metrics and job output, which must not wait for a long search either.
-    pub brief: Images,
+    /// For readers of job output.
+    pub followers: Images,
+    /// For scrapes, which must not lose their gauges to other readers.
+    pub metrics: Images,
     payloads: Images,
 }
 

@@ -49,13 +49,13 @@ pub async fn queue<T: Send + 'static>(
     run_blocking_with_permit(&ctx.images.lists, move || read(&image.machine())).await
 }
 
-/// Like [`queue`], for a brief read of the current state that must not wait for long searches.
-pub(super) async fn brief<T: Send + 'static>(
+/// Like [`queue`], for a reader of job output, who must not wait for long searches.
+pub(super) async fn for_follower<T: Send + 'static>(
     ctx: &Ctx,
     read: impl FnOnce(&Machine) -> T + Send + 'static,
 ) -> Result<T, Refusal> {
     let image = fetch_state_image(ctx, Consistency::Linearizable).await?;
-    run_blocking_with_permit(&ctx.images.brief, move || read(&image.machine())).await
+    run_blocking_with_permit(&ctx.images.followers, move || read(&image.machine())).await
 }
 
 /// Reads this node's local view on a blocking thread.

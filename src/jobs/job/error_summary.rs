@@ -16,6 +16,9 @@ pub(crate) const SUMMARY_BYTES_MAX: usize = 256;
 /// An exception is the cause only if fewer lines of text follow it, not counting stack traces.
 const MESSAGE_LINES_MAX: usize = 5;
 
+/// Maximum number of lines that are read, because one log entry may summarize a thousand attempts.
+const SCANNED_LINES_MAX: usize = 400;
+
 /// A failed attempt's error and output.
 pub(crate) struct FailedAttempt<'a> {
     pub(crate) error: &'a str,
@@ -76,7 +79,8 @@ impl<'a> FailedAttempt<'a> {
 fn find_cause(log: &[u8]) -> Option<String> {
     let (mut texts, mut last_indented) = (Vec::<Cow<'_, str>>::new(), None);
     let mut is_function_name = false;
-    for line in log.rsplit(|byte| *byte == b'\n').map(readable_line) {
+    let lines = log.trim_ascii_end().rsplit(|byte| *byte == b'\n').take(SCANNED_LINES_MAX);
+    for line in lines.map(readable_line) {
         if std::mem::take(&mut is_function_name) {
             continue;
         }
@@ -143,6 +147,13 @@ mod tests {
     fn exception_far_from_the_end_is_not_the_cause() {
         assert_eq!(cause("KeyError: 'a'\n1\n2\n3\ndisk full\n"), "KeyError: 'a'");
         assert_eq!(cause("KeyError: 'a'\n1\n2\n3\n4\ndisk full\n"), "disk full");
+    }
+
+    #[test]
+    fn only_the_last_lines_are_read() {
+        let below = |count| cause(&format!("KeyError: 'a'\n{}", "---\n".repeat(count)));
+        assert_eq!(below(SCANNED_LINES_MAX - 1), "KeyError: 'a'");
+        assert_eq!(below(SCANNED_LINES_MAX), "exited with code 1");
     }
 
     #[test]

@@ -305,7 +305,7 @@ pub struct JobView {
     /// See [`Verdict::exit_code`].
     pub exit_code: Option<i32>,
     /// See [`Verdict::output`]. A job that waits for a retry has the output of its failed attempt.
-    /// Lists omit more than [`OUTPUT_BYTES_MAX`] bytes, and set `output_cut` instead.
+    /// Lists omit or truncate more than [`OUTPUT_BYTES_MAX`] bytes, and set `output_cut`.
     pub output: Bytes,
     /// See [`Verdict::output_cut`].
     pub output_cut: bool,

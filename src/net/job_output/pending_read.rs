@@ -193,12 +193,16 @@ impl<'a> PendingRead<'a> {
 
     /// Returns whether output may be missing between the reader's position and a response.
     fn has_gap_before(&self, output: &Output, state: &OutputState) -> bool {
-        let (Some(own), Some(next)) = (self.request.fence, output.fence) else { return false };
+        let Some(next) = output.fence else { return false };
+        // A reader without a position is before the first attempt.
+        let own = self.request.fence.unwrap_or(Fence(0));
         let has_run = |fence| state.ended_attempt(fence).is_none_or(|it| it.has_run);
-        let lacks_end_of_own = !self.request.over && !self.has_log && has_run(own);
+        let is_in_own = self.request.fence.is_some() && !self.request.over;
+        let lacks_end_of_own = is_in_own && !self.has_log && has_run(own);
         let lacks_next = output.over && output.status != Status::Running && state.is_output_lost;
         match output.source {
-            Source::None | Source::Elsewhere => false,
+            Source::Elsewhere => false,
+            Source::None => !output.bytes.is_empty() && state.has_attempt_between(own, next),
             Source::Live | Source::Later | Source::Kept if own == next => {
                 lacks_end_of_own && lacks_next
             }
@@ -337,9 +341,10 @@ impl<'a> PendingRead<'a> {
     /// Returns the job, if the caller may see it.
     pub(super) async fn fetch_job(&self) -> Result<OutputState, Refusal> {
         let (id, pass) = (self.request.id, Arc::clone(self.pass));
-        replica_queries::brief(self.ctx, move |machine| match machine.job(id) {
+        let read = self.request.fence.filter(|_| self.request.over);
+        replica_queries::for_follower(self.ctx, move |machine| match machine.job(id) {
             Some(job) if pass.is_for(&job.queue) => {
-                machine.output_state(id).ok_or_else(|| no_payload(machine, id))
+                machine.output_state(id, read).ok_or_else(|| no_payload(machine, id))
             }
             Some(_) => Err(rights::job_not_found(id)),
             None => Err(no_such_job(machine, id)),
@@ -367,9 +372,9 @@ impl<'a> PendingRead<'a> {
 
     fn locate_output(&self, state: &OutputState) -> OutputLocation {
         let job = &state.job;
-        // A reader without a position only looks at what is stored.
-        let is_running =
-            job.status == Status::Running || state.is_stopping && self.request.fence.is_some();
+        // A first read of a pending job gets what is stored.
+        let is_following = self.request.fence.is_some() || self.request.wait_ms > 0;
+        let is_running = job.status == Status::Running || state.is_stopping && is_following;
         let (true, Some(fence), Some(worker)) = (is_running, job.fence, &job.worker) else {
             return if job.status.is_final() {
                 OutputLocation::Ended

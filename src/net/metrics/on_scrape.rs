@@ -92,7 +92,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         return page.text;
     }
     let now = (ctx.shared.wall)();
-    let looked = replica_queries::run_blocking_with_permit(&ctx.images.brief, move || {
+    let looked = replica_queries::run_blocking_with_permit(&ctx.images.metrics, move || {
         let mut page = MetricsWriter::default();
         render_members(&look.cluster, &mut page);
         render_queues(&look.machine, now, &mut page);

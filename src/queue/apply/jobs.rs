@@ -360,7 +360,7 @@ impl Machine {
             return UpdateOutcome::Applied;
         }
         if current && is_open {
-            let (update, kept) = split_large_output_from_report(job, update);
+            let (update, kept) = split_large_output_from_report(job, update, self.level);
             self.end_attempt(update.job, End::reported(&update.verdict), next, events);
             self.store_attempt_output(update.job, kept.as_ref().unwrap_or(&update.verdict));
             if let Some(kept) = kept {

@@ -80,10 +80,12 @@ impl Job {
 }
 
 /// Returns a report whose output fits in an ending. If the job's `keep_output` requires a change,
-/// also returns the verdict with the output that the job keeps.
+/// also returns the verdict with the output that the job keeps. A failure's ending keeps the end of
+/// a large output, so that its cause is known without a read from disk.
 pub(super) fn split_large_output_from_report<'a>(
     job: &Job,
     update: &'a StatusUpdate,
+    level: Level,
 ) -> (Cow<'a, StatusUpdate>, Option<Verdict>) {
     let limit = job.options().output_limit();
     if job.options().keep_output.is_none()
@@ -93,7 +95,9 @@ pub(super) fn split_large_output_from_report<'a>(
     }
     let kept = update.verdict.clone().truncated_to(limit);
     let mut update = StatusUpdate { verdict: kept.clone(), ..update.clone() };
-    if kept.output.len() > OUTPUT_BYTES_MAX {
+    if !kept.completed && level >= Level::ERROR_SUMMARIES {
+        update.verdict = update.verdict.truncated_to(OUTPUT_BYTES_MAX);
+    } else if kept.output.len() > OUTPUT_BYTES_MAX {
         let verdict = &mut update.verdict;
         (verdict.output, verdict.layout, verdict.output_cut) = (Bytes::new(), Layout::NONE, true);
     }

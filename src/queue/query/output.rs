@@ -44,8 +44,8 @@ impl OutputState {
 
 impl Machine {
     /// Returns `None` if the job does not exist, or its output is unreadable. May block on a disk
-    /// read.
-    pub(crate) fn output_state(&self, id: JobId) -> Option<OutputState> {
+    /// read. An idle reader must hold no output, so that of the attempt `read` is left out.
+    pub(crate) fn output_state(&self, id: JobId, read: Option<Fence>) -> Option<OutputState> {
         let job = self.jobs.get(&id)?;
         let past = || job.extra.iter().flat_map(|extra| &extra.past);
         let failed = past().filter_map(|past| {
@@ -60,7 +60,10 @@ impl Machine {
             Some(ending) => !ending.reported && job.fence().is_some(),
             None => past().any(|past| Some(past.fence) == job.fence() && !past.reported),
         };
-        let view = job.add_output_to_view(job.view_here(false))?;
+        let view = match job.status == Status::Pending && read == job.fence() {
+            true => job.view_here(false),
+            false => job.add_output_to_view(job.view_here(false))?,
+        };
         Some(OutputState {
             index: self.applied,
             is_command: job.kind == Kind::Command,

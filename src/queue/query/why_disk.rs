@@ -3,6 +3,10 @@
 use crate::jobs::reason::JobReason;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::{Proposed, schedule};
+
+/// Maximum number of assignments that are simulated.
+const SIMULATED_MAX: usize = 256;
 
 /// The disk space for the output of attempts, as one node sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +34,12 @@ impl Machine {
         let running: u64 = self.running_jobs().map(|(_, job)| room.bytes_for(job)).sum();
         let text = "It is waiting for disk space for its output. Free some space on the nodes, or \
                     purge failed jobs; `raftq cluster status` has the details.";
-        (running + room.bytes_for(job) > room.free_bytes)
+        // Jobs start in order, so an earlier job that does not fit also holds up this one.
+        let pairs = schedule(self, &|_, _| true, &Proposed::default(), SIMULATED_MAX);
+        let position = pairs.iter().position(|pair| pair.job == job.id).unwrap_or(0);
+        let earlier = pairs.iter().take(position).filter_map(|pair| self.job(pair.job));
+        let earlier: u64 = earlier.map(|job| room.bytes_for(job)).sum();
+        (running + earlier + room.bytes_for(job) > room.free_bytes)
             .then(|| JobReason::DiskFull { text: text.into() })
     }
 }

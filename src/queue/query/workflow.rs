@@ -22,6 +22,9 @@ const NAME_BYTES_MAX: usize = 128;
 /// A row in the list of workflows summarizes at most this many jobs.
 pub(crate) const ROW_JOBS_MAX: usize = 1000;
 
+/// How many further ancestors of a row's jobs are looked up, to recognize its workflow.
+const ROW_ANCESTORS_MAX: usize = 64;
+
 /// A page of workflows ends after examining this many jobs.
 const LISTED_JOBS_MAX: usize = 20_000;
 
@@ -174,12 +177,18 @@ impl Machine {
                 continue;
             };
             list.examined += graph.jobs.len();
+            // Rows in different branches of a large workflow have only their ancestors in common.
+            let ancestors = std::iter::successors(graph.jobs.first().copied(), |job| {
+                self.parent_of(job).or_else(|| self.inputs_of(job).next())
+            });
+            let known: Vec<&Job> =
+                graph.jobs.iter().copied().chain(ancestors.take(ROW_ANCESTORS_MAX)).collect();
             // An earlier page has listed a workflow that has a newer reader.
-            let is_listed = graph.jobs.iter().any(|job| {
+            let is_listed = known.iter().any(|job| {
                 seen.contains(&job.sequence)
                     || job.links_to_other_jobs() && job.sequence > *sequence
             });
-            seen.extend(graph.jobs.iter().map(|job| job.sequence));
+            seen.extend(known.iter().map(|job| job.sequence));
             if !is_listed && graph.jobs.len() > 1 {
                 list.graphs.push(graph);
             }

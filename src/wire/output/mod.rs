@@ -16,8 +16,7 @@ pub const FOLLOWERS_MAX: usize = 65_536;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReadOutput {
     pub id: JobId,
-    /// The attempt to continue reading. `None` reads the most recent attempt from its start. So
-    /// does 0 with `over`, but the response then says if there were earlier attempts.
+    /// The attempt to continue reading. `None` reads the most recent attempt from its start.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fence: Option<Fence>,
     /// Byte offset in that attempt's output.

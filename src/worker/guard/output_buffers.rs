@@ -30,8 +30,8 @@ const LINGER: Duration = Duration::from_secs(10);
 const ENDED_MAX: usize = 64;
 
 /// Maximum number of waiting reads per command. Beyond this limit, the oldest read gets an empty
-/// response.
-const PENDING_READS_MAX: usize = 256;
+/// response. The limit exceeds the HTTP followers of seven nodes.
+const PENDING_READS_MAX: usize = 8192;
 
 /// A shared count of the bytes reserved from `LIVE_OUTPUT_TOTAL_BYTES`.
 #[derive(Clone, Debug, Default)]

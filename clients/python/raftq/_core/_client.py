@@ -368,10 +368,7 @@ class Client:
         start, over, told, heard = 0, False, False, 0
         while True:
             body: Map = {"id": job_id, "wait_ms": WAIT_SLICE_MS if follow and told else 0}
-            if fence is not None:
-                body.update({"fence": fence, "from": start, "over": over})
-            elif follow:  # before the first attempt, so that the node reports any that are missed
-                body.update({"fence": 0, "over": True})
+            body.update({} if fence is None else {"fence": fence, "from": start, "over": over})
             began, position = time.monotonic(), (fence, over)
             if node is None:
                 answer = self.call(READ_OUTPUT, body)
@@ -389,7 +386,7 @@ class Client:
             source, data = answer["source"], answer.get("bytes", b"")
             told = told or source != "elsewhere"
             node = answer["addr"] if source == "elsewhere" else node
-            if answer.get("missed"):
+            if follow and source != "none" and answer.get("missed"):
                 log.warning("job %s: output may be missing: an attempt ended before it was read", job_id.hex())
             if answer.get("fence") not in (None, fence) and source in ("live", "later", "kept"):
                 fence, start, over = answer["fence"], 0, False

@@ -228,7 +228,7 @@ impl Machine {
                 && self.caller_of(job).is_some()
         });
         let Some(job) = job.filter(|_| update.verdict.completed) else { return };
-        let (short, kept) = split_large_output_from_report(job, update);
+        let (short, kept) = split_large_output_from_report(job, update, self.level);
         let batch = job.batch().filter(|_| job.status == Status::Cancelled);
         self.mark_member_unfinished(batch, Status::Cancelled);
         self.finish_job(update.job, End::reported(&short.verdict), events);

@@ -17,7 +17,7 @@ impl Machine {
         let job = self.jobs.get(&update.job).filter(|job| job.fence() == Some(update.fence));
         let Some(job) = job.filter(|_| self.level >= Level::RESILIENCE) else { return };
         let Verdict { completed, exit_code, .. } = update.verdict;
-        let (short, kept) = split_large_output_from_report(job, update);
+        let (short, kept) = split_large_output_from_report(job, update, self.level);
         let has_output = job.kept_output().is_some();
         if let Some(ending) = &job.ending {
             if ending.reported || has_output || !ending.printed.is_empty() {

@@ -66,7 +66,8 @@ fn rig_with_large_workflow(jobs: u64, input: fn(u64) -> u64) -> Rig {
 
 #[test]
 fn page_of_workflows_reads_a_bounded_number_of_jobs_and_lists_each_once() {
-    let (chain, fan_out): (fn(u64) -> u64, fn(u64) -> u64) = (|n| n - 1, |_| 3);
+    let chain: fn(u64) -> u64 = |n| n - 1;
+    let fan_out: fn(u64) -> u64 = |_| 3;
     for input in [chain, fan_out] {
         let rig = rig_with_large_workflow(25_000, input);
         let first = rig.machine.list_workflows(None, 50);
@@ -78,4 +79,16 @@ fn page_of_workflows_reads_a_bounded_number_of_jobs_and_lists_each_once() {
         assert_eq!(first.examined, 20_000);
         assert!(second.examined < 6100, "{}", second.examined);
     }
+}
+
+#[test]
+fn workflow_with_several_large_branches_is_listed_once() {
+    // Each branch is a chain of two jobs, and 1,498 jobs that wait for the second.
+    let rig = rig_with_large_workflow(4500, |n| match (n - 4) % 1500 {
+        0 => 3,
+        1 => n - 1,
+        offset => n - offset + 1,
+    });
+    let list = rig.machine.list_workflows(None, 50);
+    assert!(list.graphs.iter().map(|it| it.jobs.len()).eq([ROW_JOBS_MAX, 2]));
 }

@@ -10,6 +10,7 @@ use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
 use crate::jobs::resources::{Selection, Usage, parse_amount};
 use crate::queue::apply::resources::SIZES_MAX;
+use crate::queue::query::why_disk::OutputRoom;
 use crate::queue::scheduler::{Proposed, place, schedule};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{command_with, id, pair, queue, registration, update, worker};
@@ -287,6 +288,21 @@ fn job_with_a_reservation_names_the_reservation_that_blocks_it() {
         why.contains("Worker b is reserved for it") && !why.contains("Nothing blocks"),
         "{why}"
     );
+}
+
+#[test]
+fn job_behind_one_without_disk_space_also_waits_for_it() {
+    let mut rig = with_workers(&[("a", 4, "")]);
+    let large = Options { keep_output: Some(1 << 20), priority: 9, ..Options::default() };
+    let jobs = [submit(&mut rig, "q", large), submit(&mut rig, "r", Options::default())];
+    for (free_bytes, name) in [(500 << 10, "disk_full"), (2 << 20, "next")] {
+        let room = OutputRoom { free_bytes, attempt_bytes_max: 1 << 20 };
+        let image = rig.machine.image_with_output_room(Some(room));
+        for job in jobs {
+            let reasons = image.explain_job(id(job)).unwrap().reasons;
+            assert_eq!(reasons.iter().map(|it| it.name()).collect::<Vec<_>>(), [name]);
+        }
+    }
 }
 
 #[test]

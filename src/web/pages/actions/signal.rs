@@ -5,6 +5,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::signals::{SendOptions, SignalReceipt};
 use crate::types::JobId;
+use crate::web::pages::actions::jobs::{LAST_FINISH, select_current_targets};
 use crate::web::pages::actions::update::retry_job;
 use crate::web::pages::actions::{DEPENDENTS, Outcome, require_field};
 use crate::web::query::Query;
@@ -19,7 +20,8 @@ pub(crate) const REPLACE_SIGNAL: &str = "replace-signal";
 pub(crate) const EMPTY_VALUE: &str = "signal-empty";
 
 pub(super) async fn send(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
-    let (_, receipt) = send_value(call, form, false).await?;
+    let id = require_field(form.get("id")?, "id")?;
+    let receipt = send_value(call, id, form, false).await?;
     let done = if receipt.duplicate { "The job already has this signal." } else { "Signal sent." };
     Ok(match receipt.status {
         Status::Failed | Status::Cancelled => Outcome::Partial(format!(
@@ -32,7 +34,10 @@ pub(super) async fn send(call: &Call, form: &mut Query) -> Result<Outcome, Refus
 
 pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<Outcome, Refusal> {
     let with_dependents = form.text(DEPENDENTS)?.is_some();
-    let (id, receipt) = send_value(call, form, true).await?;
+    let (id, last_finish) = (require_field(form.get("id")?, "id")?, form.get(LAST_FINISH)?);
+    let (_, stale) = select_current_targets(call, vec![id], last_finish, false).await?;
+    stale.into_iter().next().map_or(Ok(()), Err)?;
+    let receipt = send_value(call, id, form, true).await?;
     let done = if receipt.duplicate { "The value is unchanged" } else { "Value replaced" };
     let mode = RetryMode::default();
     Ok(match retry_job(call, id, &Correction::default(), mode, with_dependents).await {
@@ -46,10 +51,10 @@ pub(super) async fn replace_and_retry(call: &Call, form: &mut Query) -> Result<O
 
 async fn send_value(
     call: &Call,
+    id: JobId,
     form: &mut Query,
     replace: bool,
-) -> Result<(JobId, SignalReceipt), Refusal> {
-    let id: JobId = require_field(form.get("id")?, "id")?;
+) -> Result<SignalReceipt, Refusal> {
     let name = require_field(form.text("signal")?, "signal")?;
     let value = match (form.text("signal-value")?, form.text(EMPTY_VALUE)?) {
         (Some(value), None) => value,
@@ -65,5 +70,5 @@ async fn send_value(
     let request = Request::sending_signal(id, name, value.into(), false, options)
         .map_err(Refusal::invalid)?;
     let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
-    Ok((id, receipt))
+    Ok(receipt)
 }

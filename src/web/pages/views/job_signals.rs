@@ -8,7 +8,7 @@ use crate::jobs::job::signals::{Signal, SignalState};
 use crate::queue::job::{Job, Kind};
 use crate::types::JobId;
 use crate::web::pages::actions::{
-    EMPTY_VALUE, Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
+    EMPTY_VALUE, LAST_FINISH, Operation, REPLACE_SIGNAL, SEND_SIGNAL, retry_dependents_checkbox,
 };
 use crate::web::pages::layout::{PageContext, PageState};
 use crate::web::pages::widgets::body::{payload_preview, task_name};
@@ -106,6 +106,9 @@ pub(super) fn render_replace_form(seen: &PageState<'_>, frame: &PageContext, job
                     (target_fields(job, &last, last.key.as_deref()))
                     (value_field(job))
                     input type="hidden" name="do" value=(REPLACE_SIGNAL);
+                    @if let Some(ending) = &job.ending {
+                        input type="hidden" name=(LAST_FINISH) value=(ending.order);
+                    }
                     button { "Replace and retry" }
                 }
                 @if !is_task(job) { (empty_value_button("Retry with an empty value")) }
