@@ -215,8 +215,9 @@ pub mod resources {
 pub mod watch {
     #[doc(inline)]
     pub use crate::{
-        client::output::{Heard, OutputReader},
+        client::output::OutputReader,
         client::watch::{From, Watcher},
         jobs::change::{Change, Event, Position, What},
+        jobs::job::output_event::Heard,
     };
 }

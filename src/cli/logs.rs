@@ -13,12 +13,12 @@ use crate::cli::support::output::Out;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{AfterChunk, Follower, OutputCursor};
-use crate::client::output::Heard;
 use crate::format::display::{plain, with_thousands_separators};
 use crate::format::job_references::Named;
 use crate::format::shapes::output::{MISSED_NOTICE, PartEncoder};
 use crate::format::shapes::signals::describe_wait;
 use crate::jobs::job::Status;
+use crate::jobs::job::output_event::Heard;
 use crate::jobs::job::signals::Signal;
 use crate::types::JobId;
 
@@ -34,7 +34,15 @@ A node keeps the last 256 KiB of a running command's output. A finished job keep
 submit --keep-output), taken from the start and the end of its output. A job that waits for a \
 retry has the output of its failed attempt. With -f, --full or --attempt, the rest of a command's \
 output comes from its worker's disk, and the exit code is 1 if a part is missing. Otherwise, with \
--f, it is 8 if the job failed or was cancelled.";
+-f, it is 8 if the job failed or was cancelled. Attempts that ended unread and have no file \
+only cause a notice.
+
+With --json, each object has the number of the `attempt` (0 before the first), and one of these:
+  fence, worker   an attempt begins
+  output          its next text; binary data also has output_base64
+  dropped         this many bytes are missing
+  missed          output may be missing; with `stored`, the attempt's stored output follows
+  status          the job's status, in the last object";
 
 /// The pause between reads at the end of a running attempt's file.
 const ATTEMPT_POLL_PAUSE: Duration = Duration::from_millis(250);

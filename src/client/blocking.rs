@@ -15,7 +15,7 @@ use crate::client::job::Job;
 #[cfg(feature = "json")]
 use crate::client::json::ResultError;
 use crate::client::leases::Leases;
-use crate::client::output::{self, Heard};
+use crate::client::output;
 use crate::client::reads::Page;
 use crate::client::watch;
 use crate::client::worker::Worker;
@@ -28,6 +28,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::workflow::Workflow;
 use crate::jobs::groups::{GroupRuleChange, QueueGroups};
 use crate::jobs::intake::{Intake, ProgressReport};
+use crate::jobs::job::output_event::Heard;
 #[cfg(feature = "json")]
 use crate::jobs::job::signals::SignalReceipt;
 use crate::jobs::job::{JobView, Status};

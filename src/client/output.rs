@@ -13,7 +13,8 @@ use crate::client::clock;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::jobs::job::Status;
-use crate::types::{Fence, JobId, WorkerId};
+use crate::jobs::job::output_event::Heard;
+use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request, WAIT_MS_MAX};
 use crate::wire::output::full::FullOutput;
 use crate::wire::output::{Output, ReadOutput, Source};
@@ -37,44 +38,6 @@ const FULL_POLL_PAUSE: Duration = Duration::from_millis(250);
 const UNFOLLOWED_BYTES_MAX: u64 = 256 << 10;
 
 const _: () = assert!(POLL_MS_MAX <= WAIT_MS_MAX);
-
-/// An event in a job's output. Each attempt produces events in the order listed here.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
-    /// The job is waiting for a worker.
-    Waits,
-    /// Output may be missing here, because an attempt ended before a follower had all of it. Only
-    /// a job's last attempt is stored.
-    Missed,
-    /// The following events belong to this attempt.
-    Attempt {
-        /// The attempt number.
-        attempt: u32,
-        /// The attempt's fencing token.
-        fence: Fence,
-        /// The worker that runs or ran the attempt.
-        worker: Option<WorkerId>,
-    },
-    /// The worker is not part of a node, so the output is available only after the job finishes.
-    Later,
-    /// This many bytes were dropped before they could be read.
-    Dropped(u64),
-    /// The reader missed the end of the live output, so the stored output follows. The stored
-    /// output may repeat or omit bytes.
-    End,
-    /// Output of the job.
-    Bytes(Bytes),
-    /// The node that runs the attempt is not responding. The reader tries the other nodes.
-    Lost {
-        /// The node's address.
-        addr: String,
-        /// A description of the failure.
-        why: String,
-    },
-    /// The last event, which contains the job's status. The job has finished, unless `follow` is
-    /// off.
-    Over(Status),
-}
 
 /// Reads the output of one job, switching nodes when the job moves.
 #[derive(Debug)]

@@ -6,8 +6,8 @@
 use crate::cli::support::exit::Failure;
 use crate::cli::support::session::Session;
 use crate::cli::whole_output::{AfterChunk, OutputCursor, may_be_command_job};
-use crate::client::output::Heard;
 use crate::jobs::job::PAST_MAX;
+use crate::jobs::job::output_event::Heard;
 use crate::types::{Fence, JobId};
 
 /// An offset that stands for the end of an attempt's output.

@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use crate::client::output::Heard;
 use crate::format::json::base64_unless_text;
 use crate::format::number::Number;
+use crate::jobs::job::output_event::Heard;
 
 /// What text output says for [`Heard::Missed`].
 pub(crate) const MISSED_NOTICE: &str =
@@ -27,6 +27,9 @@ pub(crate) struct PartShape {
     /// An unknown amount of output may be missing here.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     missed: bool,
+    /// The attempt's stored output follows, which may repeat what came before.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    stored: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     status: Option<&'static str>,
 }
@@ -71,7 +74,8 @@ impl PartEncoder {
                 Some(PartShape { attempt: *attempt, worker, fence: Some(fence), ..part })
             }
             Heard::Dropped(count) => Some(PartShape { dropped: Some(Number(*count)), ..part }),
-            Heard::Missed | Heard::End => Some(PartShape { missed: true, ..part }),
+            Heard::Missed => Some(PartShape { missed: true, ..part }),
+            Heard::End => Some(PartShape { missed: true, stored: true, ..part }),
             Heard::Over(status) => Some(PartShape { status: Some(status.as_str()), ..part }),
             Heard::Bytes(_) | Heard::Waits | Heard::Later | Heard::Lost { .. } => None,
         }

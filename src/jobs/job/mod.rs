@@ -8,6 +8,7 @@ pub(crate) mod children;
 pub(crate) mod correction;
 #[cfg(feature = "server")]
 pub(crate) mod error_summary;
+pub(crate) mod output_event;
 pub(crate) mod owners;
 pub mod record;
 pub(crate) mod signals;

@@ -83,7 +83,7 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
     let signals = waits.waiting - waits.parents;
     let rows =
         [("signal", signals), ("sleep", waits.sleeping), ("child", waits.parents)].into_iter();
-    let help = "Pending jobs that wait for a signal or a child, or sleep.";
+    let help = "Pending jobs that are in a wait. The kind is signal, child or sleep.";
     page.write_labelled_gauge("jobs_waiting", help, "kind", rows);
     // Only the leader reports members, because no other node is in contact with all of them.
     // Likewise, only the leader reports queues, so that a sum over all nodes counts each queue

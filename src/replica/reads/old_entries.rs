@@ -98,8 +98,8 @@ impl<W> Replica<W> {
     fn reject_too_old_point_in_time(&mut self, index: Index, waiter: W) {
         let first = self.reads.past.first_index().unwrap_or(self.machine.applied_index());
         let text = format!(
-            "entry {index} is too old: the earliest entry that this node can read is {first}, \
-             because {HISTORY_LIMITS}"
+            "entry {index} is too old, because {HISTORY_LIMITS}: the earliest entry that this node \
+             can read is {first}"
         );
         self.reject(waiter, Refusal::new(Code::FailedPrecondition, text));
     }

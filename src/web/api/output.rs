@@ -17,8 +17,8 @@ use hyper::body::Frame;
 use hyper::header::HeaderValue;
 
 use crate::client::error::Error;
-use crate::client::output::Heard;
 use crate::format::shapes::output::{MISSED_NOTICE, PartEncoder};
+use crate::jobs::job::output_event::Heard;
 use crate::net::permits::Place;
 use crate::types::JobId;
 use crate::web::api::arrays;
@@ -39,6 +39,8 @@ struct OutputStream {
     parts: Option<PartEncoder>,
     follows: bool,
     is_full: bool,
+    /// The text so far ends within a line.
+    is_in_line: bool,
     _permit: Option<Place>,
 }
 
@@ -64,7 +66,8 @@ pub(super) async fn get(mut call: Call) -> Result<JobOutput, Refusal> {
         arrays::add_warning_header_if_array(&call, id, &mut answer).await;
     }
     let events = iter(first.map(Ok)).chain(reader.into_stream()).boxed();
-    let printed = OutputStream { call, events, parts, follows, is_full, _permit: permit };
+    let printed =
+        OutputStream { call, events, parts, follows, is_full, is_in_line: false, _permit: permit };
     let frames = unfold(Some(printed), |printed| async move {
         let mut printed = printed?;
         let part = printed.next().await.transpose()?;
@@ -125,7 +128,10 @@ impl OutputStream {
             return Ok(text.into());
         }
         let mark = match event {
-            Heard::Bytes(bytes) => return Ok(bytes),
+            Heard::Bytes(bytes) => {
+                self.is_in_line = bytes.last().map_or(self.is_in_line, |byte| *byte != b'\n');
+                return Ok(bytes);
+            }
             Heard::Dropped(count) => format!("{count} bytes dropped"),
             Heard::Missed => MISSED_NOTICE.into(),
             Heard::End if self.follows => {
@@ -141,6 +147,7 @@ impl OutputStream {
                 return Ok(Bytes::new());
             }
         };
-        Ok(format!("\n... {mark}\n").into())
+        let line_end = if std::mem::take(&mut self.is_in_line) { "\n" } else { "" };
+        Ok(format!("{line_end}... {mark}\n").into())
     }
 }

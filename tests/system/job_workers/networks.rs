@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use async_std::future::timeout;
 use async_std::task::block_on;
-use raftq::client::output::Heard;
 use raftq::types::{Incarnation, NodeId, Term, WorkerId};
+use raftq::watch::Heard;
 use raftq::wire::message::{Code, Reply, Request};
 use raftq::wire::output::ReadOutput;
 use raftq::{CallOptions, Client, Job};

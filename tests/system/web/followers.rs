@@ -12,7 +12,7 @@ use crate::support::http::get;
 use crate::support::local_auth::prove;
 
 const EVENTS: &str = "text/event-stream";
-const MARK: &str = "\n... output may be missing here: an attempt ended before it was read\n";
+const MARK: &str = "... output may be missing here: an attempt ended before it was read\n";
 
 /// A streamed response. HTTP/1.0 has no chunks.
 struct Stream {
@@ -133,7 +133,7 @@ fn followers_of_scripts_get_every_line_or_a_mark() {
     cluster.ok(&["queue", "resume", "default"]);
     for text in streams.into_iter().map(Stream::rest) {
         let (mut last, mut is_marked) = (0, false);
-        for line in text.lines().filter(|line| !line.is_empty()) {
+        for line in text.lines() {
             match line.strip_prefix("reply ").map(|number| number.parse::<u32>().unwrap()) {
                 Some(number) => {
                     assert!(number == last + 1 || is_marked && number > last, "{text}");

@@ -3,7 +3,7 @@
 use serde_json::{Value, json};
 
 use super::waits_and_saves::Rig;
-use crate::support::http::{call, leader_metrics};
+use crate::support::http::{call, get, leader_metrics};
 
 #[test]
 fn page_is_empty_only_if_no_further_job_matches() {
@@ -12,12 +12,15 @@ fn page_is_empty_only_if_no_further_job_matches() {
     let fence = rig.reserve(&id);
     rig.wait_for(&id, &fence, "approval", false);
     rig.post("workers/w:report", &json!({"jobs": [{"id": id, "fence": fence, "error": "waits"}]}));
-    let others = "{\"payload\":\"y\"}\n".repeat(41_000);
+    let others = "{\"payload\":\"y\"}\n".repeat(51_000);
     assert!(rig.cluster.raftq_in(&["submit", "--batch", "-"], others.as_bytes()).status.success());
     let page =
         |query| call(rig.cluster.addr(1), "GET", &format!("jobs?{query}"), &Value::Null).json();
     for query in ["queue=q", "signal=approval", "text=x", "queue=q&by_submission=true"] {
         assert_eq!(page(query)["jobs"][0]["id"], id, "{query}");
+    }
+    for path in ["/jobs?wait=signal", "/jobs?queue=q"] {
+        assert!(get(rig.cluster.addr(1), path).text().contains(&id), "{path}");
     }
     let none = page("signal=other");
     assert_eq!((&none["jobs"], &none["next"]), (&json!([]), &Value::Null));

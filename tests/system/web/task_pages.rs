@@ -408,9 +408,9 @@ fn failed_job_names_its_failed_step() {
     verbose["command"][2] = format!("seq 20000; {script}").into();
     verbose["keep-output"] = "1MiB".into();
     let ids = submit(&cluster, [job, verbose]);
-    for (id, summary) in ids.iter().zip(["card declined", "exited with code 3"]) {
+    for id in &ids {
         cluster.raftq(&["wait", id]);
         let error = section(&cluster, &format!("/jobs/{id}"), "error");
-        assert!(error.contains(&format!("Last failed step: charge {summary}")), "{error}");
+        assert!(error.contains("Last failed step: charge card declined"), "{error}");
     }
 }

@@ -308,6 +308,10 @@ fn forms_give_later_values_a_key_and_replace_a_wrong_one() {
         assert_eq!((&round(name)["value"], &round(name)["key"]), (&json!("1"), &key));
     }
     rig.fail(&id, &rig.reserve(&id));
+    for fields in ["signal-value=++", "signal-value=3&last-finish=0"] {
+        let form = format!("do=replace-signal&id={id}&signal=second&signal-key=second&{fields}");
+        assert!(post(addr, &form).status >= 400, "{fields}");
+    }
     submit_form("replace-signal", "2");
     assert_eq!([&round("first")["value"], &round("second")["value"]], ["1", "2"]);
 }

@@ -56,7 +56,8 @@ async fn send_value(
     replace: bool,
 ) -> Result<SignalReceipt, Refusal> {
     let name = require_field(form.text("signal")?, "signal")?;
-    let value = match (form.text("signal-value")?, form.text(EMPTY_VALUE)?) {
+    let typed = form.text("signal-value")?.filter(|value| !value.trim().is_empty());
+    let value = match (typed, form.text(EMPTY_VALUE)?) {
         (Some(value), None) => value,
         (None, Some(_)) => String::new(),
         (None, None) => return Err(Refusal::invalid("nothing was sent: enter a value")),

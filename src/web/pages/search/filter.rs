@@ -144,7 +144,8 @@ impl JobFilter {
 
     /// Returns one page of jobs. `total` is the number of matching jobs, if it is known.
     pub(crate) fn find_page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> ScanResult<'a> {
-        find_jobs(machine, &self.base, Budget::PAGE, total, |job| self.matches(job))
+        let budget = if total.is_some() { Budget::COUNTED } else { Budget::PAGE };
+        find_jobs(machine, &self.base, budget, total, |job| self.matches(job))
     }
 
     /// Returns up to `limit` matching jobs that are also `eligible`, by id, which is faster.

@@ -27,6 +27,9 @@ impl Budget {
     /// For a page, which makes at most three scans.
     pub(crate) const PAGE: Self = Self { candidates: 50_000, time: Duration::from_millis(150) };
 
+    /// For a page of jobs that the counts show to exist, however old they are.
+    pub(crate) const COUNTED: Self = Self { candidates: usize::MAX, time: Duration::from_secs(2) };
+
     /// For each of up to five scans for the dependents of a job or the members of a batch.
     pub(crate) const RELATED: Self = Self { candidates: 10_000, time: Duration::from_millis(75) };
 

@@ -7,8 +7,8 @@ use std::time::Duration;
 use async_std::future::timeout;
 use maud::{Markup, html};
 
-use crate::client::output::Heard;
 use crate::jobs::job::Status;
+use crate::jobs::job::output_event::Heard;
 use crate::jobs::output_layout::Stream;
 use crate::queue::job::{Job, Kind};
 use crate::types::JobId;

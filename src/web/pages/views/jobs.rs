@@ -117,7 +117,8 @@ fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -
     let counts = filter.has_only_status_and_queue().then(|| StateCounts::new(seen.machine, queue));
     let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
-    let found = filter.find_page(seen.machine, total);
+    let of_all = counts.as_ref().filter(|_| filter.base.status.is_none()).map(StateCounts::total);
+    let found = filter.find_page(seen.machine, total.or(of_all));
     let by_state = match &counts {
         Some(counts) => State::ALL.map(|state| counts.count(state)),
         None => filter.count_by_state(seen.machine),
