@@ -12,6 +12,9 @@ from snakemake_executor_plugin_raftq import Executor, _is_gpu
 
 HELLO = 'rule hello:\n    output: "out"\n    shell: "touch out"\n'
 
+# Snakemake polls every 10 s, and starts itself again for each job, which is slow on a busy host.
+RUN_S = 120
+
 
 class Snakemake(unittest.TestCase):
     def start(self, snakefile, *flags, node=RESOURCES, **env):
@@ -33,7 +36,7 @@ rule train:
 """
         flags = ["--raftq-queue", "lab", "--envvars", "A_TOKEN"]
         snakemake = self.start(snakefile, *flags, COLOR="red", A_TOKEN="a", B_TOKEN="b")
-        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
         self.assertEqual((self.lab.work / "model").read_text(), "3,5 red a none\n")
         (job,) = self.lab.jobs("train")
         setup = job["options"]["setup"]
@@ -57,7 +60,7 @@ rule both:
     shell: "touch {output}"
 """
         snakemake = self.start(snakefile)
-        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
         warnings = re.findall("raftq ignores .* without a GPU", snakemake.log())
         self.assertEqual(warnings, ["raftq ignores gres='gpu:1', so ported runs without a GPU"])
         needs = [job["options"]["setup"]["need"] for job in self.lab.jobs("ported")]
@@ -86,7 +89,7 @@ rule grow:
         open(output[0], "w").close()
 """
         snakemake = self.start(snakefile, "--retries", "1")
-        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
         self.assertIn("ended as OUT_OF_MEMORY: out of memory", snakemake.log())
         self.assertIn("raise the rule's mem", snakemake.log())
         self.assertNotIn("dead retry", snakemake.log())
@@ -106,7 +109,7 @@ rule grow:
             ("other", ["--directory", "other"]),
         ]:
             snakemake = self.snakemake(*flags)
-            self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+            self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
             self.assertEqual(list(lab.work.rglob("out")), [lab.work / folder / "out"])
             (lab.work / folder / "out").unlink()
 
@@ -133,7 +136,7 @@ rule per_cpu:
 """
         snakemake = self.start(snakefile, "--default-resources", "mem_mb=1000")
         expected = {"plain": 954, "sized": 3815, "binary": 700, "per_cpu": 2862}
-        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
         for rule, mib in expected.items():
             (job,) = self.lab.jobs(rule)
             self.assertEqual(job["options"]["setup"]["need"], {"mem": mib << 20}, rule)
@@ -156,7 +159,7 @@ rule per_cpu:
 
     def test_failure_of_a_rule_does_not_blame_the_user(self):
         snakemake = self.start(HELLO.replace("touch out", "echo Permission denied; false"))
-        self.assertEqual(snakemake.exit_code(), 1)
+        self.assertEqual(snakemake.exit_code(RUN_S), 1)
         self.assertIn("ended as FAILED", snakemake.log())
         self.assertNotIn("another user", snakemake.log())
 
@@ -170,13 +173,13 @@ rule per_cpu:
             lab.folder.chmod(mode)
             lab.work.chmod(mode)
             snakemake = self.snakemake("--retries", "1")
-            self.assertEqual(snakemake.exit_code(), 1)
+            self.assertEqual(snakemake.exit_code(RUN_S), 1)
             self.assertIn(f"{lab.jobs('hello')[-2]['id'].hex()} {finding}", snakemake.log())
             self.assertNotIn(f"{lab.jobs('hello')[-1]['id'].hex()} {finding}", snakemake.log())
         worker, flags = re.search("Start `raftq (.*?)`.*?`(.*?)`", snakemake.log()).groups()
         lab.start("worker", *lab.command(*worker.split()))
         snakemake = self.snakemake(*flags.split())
-        self.assertEqual(snakemake.exit_code(), 0, snakemake.log())
+        self.assertEqual(snakemake.exit_code(RUN_S), 0, snakemake.log())
         self.assertNotIn("another user", snakemake.log())
 
     def test_ctrl_c_cancels_jobs_on_a_default_cluster(self):
@@ -192,13 +195,13 @@ rule hold:
         until(lambda: len(self.lab.jobs("hold")) == 2, "both jobs are submitted")
         until((self.lab.work / "started").exists, "a job starts")
         snakemake.send_signal(signal.SIGINT)
-        self.assertEqual(snakemake.exit_code(), 1)
+        self.assertEqual(snakemake.exit_code(RUN_S), 1)
         self.assertEqual(self.lab.statuses("hold"), ["cancelled", "cancelled"])
         self.assertIn("--resource mem=auto", snakemake.log())
 
     def test_invalid_resource_fails_the_workflow(self):
         snakefile = 'rule a:\n    output: "a"\n    resources: gpu="a100"\n    shell: "touch a"\n'
         snakemake = self.start(snakefile)
-        self.assertEqual(snakemake.exit_code(), 1)
+        self.assertEqual(snakemake.exit_code(RUN_S), 1)
         self.assertIn("invalid resource gpu='a100'", snakemake.log())
         self.assertEqual(self.lab.jobs("a"), [])
