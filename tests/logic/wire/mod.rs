@@ -3,6 +3,7 @@
 mod frames;
 mod messages;
 mod pack_claims;
+mod reads;
 mod spec;
 mod strategies;
 mod vectors;
