@@ -14,6 +14,7 @@ pub mod memory;
 pub(crate) mod prerequisites;
 pub mod process;
 mod raft_thread;
+mod relay;
 mod repair;
 pub(crate) mod snapshots;
 pub(crate) mod systemd;

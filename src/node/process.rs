@@ -35,6 +35,7 @@ use crate::node::job_output::{LiveOutputs, NodeOutputs};
 use crate::node::membership::{Addresses, Joiner, build_boot_state, initial_view};
 use crate::node::memory::{self, Lookout};
 use crate::node::raft_thread::{Control, RaftThread};
+use crate::node::relay::LeaderRelay;
 use crate::node::repair::Repairs;
 use crate::node::snapshots::{Files, load_newest};
 use crate::node::systemd::Notifier;
@@ -347,6 +348,7 @@ impl Node {
             metrics,
             outputs: (config.slots > 0)
                 .then(|| Arc::new(LiveOutputs(live.clone())) as Arc<dyn Outputs>),
+            relay: Some(Box::new(LeaderRelay(site.client().clone()))),
             site: Some(Arc::new(site.clone())),
             auth,
             tls,

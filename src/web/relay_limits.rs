@@ -1,4 +1,4 @@
-//! Limits the retries of the requests that a node relays for its callers.
+//! Limits the retries of the requests that a node sends for its HTTP callers.
 
 use std::time::Duration;
 
@@ -22,13 +22,9 @@ pub(super) struct RelayLimits {
 }
 
 impl RelayLimits {
-    pub(super) fn new(epoch: StallEpoch) -> Self {
-        Self { epoch, exhausted_deadline: Moment::NEVER }
-    }
-
     /// Returns the limits of an HTTP request that has just arrived.
     pub(super) fn from_headers(epoch: StallEpoch, headers: &HeaderMap) -> Result<Self, Refusal> {
-        let Some(value) = headers.get(RETRY_MS) else { return Ok(Self::new(epoch)) };
+        let Some(value) = headers.get(RETRY_MS) else { return Ok(Self { epoch, exhausted_deadline: Moment::NEVER }) };
         let retry_ms = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
             Refusal::invalid("invalid Raftq-Retry-Ms: expected a whole number of milliseconds")
         })?;

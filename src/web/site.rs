@@ -1,7 +1,6 @@
 //! Checks and routes each request for the web pages and the API.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use futures::FutureExt;
 use futures::future::BoxFuture;
@@ -11,7 +10,7 @@ use hyper::header::{
 };
 use hyper::{Method, StatusCode};
 
-use crate::client::client::{CallOptions, Client};
+use crate::client::client::Client;
 use crate::jobs::access::{Pass, Role};
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
@@ -34,7 +33,7 @@ use crate::web::request::Call;
 use crate::web::response;
 use crate::web::state::{FOLLOWERS_MAX, Inner};
 use crate::web::{api, pages};
-use crate::wire::message::{Code, Refusal, Reply, Request as Message};
+use crate::wire::message::{Code, Refusal};
 
 const API: &str = "/api/v1/";
 
@@ -44,9 +43,6 @@ const STREAMS_MAX: usize = 200;
 /// Maximum concurrent backups. Each backup keeps an old image in memory. Further clients get
 /// `RESOURCE_EXHAUSTED`.
 const BACKUPS_MAX: usize = 2;
-
-/// Timeout of a forwarded request. A client must get a response within 5 s.
-const FORWARD_TIMEOUT: Duration = Duration::from_millis(4800);
 
 #[derive(Clone, Debug)]
 pub struct SiteConfig {
@@ -96,6 +92,11 @@ impl Pages {
         Ok(Self { site, backlog: Arc::default() })
     }
 
+    /// Returns the node's client of its own cluster.
+    pub(crate) fn client(&self) -> &Client {
+        &self.site.client
+    }
+
     /// Samples the backlog for the charts until the node stops.
     pub(crate) fn start_sampling(&self, ctx: &Arc<Ctx>) {
         self.backlog.start_sampling(ctx);
@@ -118,16 +119,6 @@ impl Site for Pages {
             answer
         }
         .boxed()
-    }
-
-    fn forward(&self, pass: &Arc<Pass>, request: Message) -> Option<BoxFuture<'static, Reply>> {
-        let limits = RelayLimits::new(StallEpoch::current());
-        let client = self.site.client.for_relay(pass, Arc::new(limits));
-        let forwarded = async move {
-            let reply = client.call(request, CallOptions::timeout(FORWARD_TIMEOUT)).await;
-            reply.unwrap_or_else(|error| Reply::Refused(Refusal::from(&error)))
-        };
-        Some(forwarded.boxed())
     }
 }
 

@@ -130,6 +130,7 @@ impl Plan {
             metrics: Arc::new(Metrics::default()),
             outputs: None,
             site: self.site,
+            relay: None,
             tls: self.tls,
             auth: self.auth.unwrap_or_else(|| Arc::new(Auth::open())),
         });

@@ -22,7 +22,7 @@ pub(in crate::net) fn forward_to_leader(
     mut request: Request,
 ) -> BoxFuture<'static, Reply> {
     cap_long_poll_wait(&mut request);
-    let forwarded = ctx.shared.site.as_ref().and_then(|site| site.forward(pass, request));
+    let forwarded = ctx.shared.relay.as_ref().map(|relay| relay.forward(pass, request));
     forwarded.unwrap_or_else(|| {
         ready(Reply::Refused(Refusal::unavailable("this node does not forward requests"))).boxed()
     })

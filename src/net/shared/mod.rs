@@ -57,11 +57,12 @@ pub struct Info {
 pub trait Site: Debug + Send + Sync + 'static {
     /// Responds to a request. The site is responsible for authorization.
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response>;
+}
 
-    /// Relays a request to the leader on behalf of `pass`. Returns `None` if the site cannot.
-    fn forward(&self, _pass: &Arc<Pass>, _request: Message) -> Option<BoxFuture<'static, Reply>> {
-        None
-    }
+/// Reaches the leader for a session. The node provides it, because `net` has no client.
+pub trait Relay: Send + Sync + 'static {
+    /// Sends a request to the leader on behalf of `pass`.
+    fn forward(&self, pass: &Arc<Pass>, request: Message) -> BoxFuture<'static, Reply>;
 }
 
 /// What the sockets share with the rest of the node.
@@ -79,6 +80,8 @@ pub struct Shared {
     pub outputs: Option<Arc<dyn Outputs>>,
     /// The web pages and the HTTP API, if any.
     pub site: Option<Arc<dyn Site>>,
+    /// `None` if this node relays no requests.
+    pub relay: Option<Box<dyn Relay>>,
     pub auth: Arc<Auth>,
     /// `None` without TLS.
     pub tls: Option<Arc<Tls>>,
