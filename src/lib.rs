@@ -160,6 +160,7 @@ pub use crate::{
     jobs::dependencies::inputs::Input,
     jobs::dependencies::workflow::{StatusCounts, Workflow, WorkflowFailure, WorkflowStage},
     jobs::dependencies::{AfterFailed, JobIds, Members},
+    jobs::filter::{Filter, State},
     jobs::intake::{Progress, ProgressReport},
     jobs::job::signals::SignalReceipt,
     jobs::job::{AttemptView, Body, JobView, Status},
@@ -172,7 +173,7 @@ pub use crate::{
         WorkerId,
     },
     wire::crons::{CronAdded, CronChanged},
-    wire::message::{Code, Filter, LeaderHint, Refusal, Submitted},
+    wire::message::{Code, LeaderHint, Refusal, Submitted},
     wire::reads::Consistency,
 };
 

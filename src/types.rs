@@ -96,6 +96,9 @@ impl Level {
     /// missed slot, and a cron job's TTL counts from its slot.
     pub const DECLARATIONS: Self = Self::SAFE_DEFAULTS;
 
+    /// The same as `SAFE_DEFAULTS`. Lists select the states that divide `pending`.
+    pub const LISTED_STATES: Self = Self::SAFE_DEFAULTS;
+
     /// The same as `SAFE_DEFAULTS`. A past attempt keeps the line that says why it failed.
     pub const ERROR_SUMMARIES: Self = Self::SAFE_DEFAULTS;
 

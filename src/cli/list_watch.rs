@@ -3,7 +3,7 @@
 use std::io::{IsTerminal, stdout};
 use std::time::Duration;
 
-use crate::cli::jobs::{ListArgs, job_table, needs_owner_column, pages_with_waits};
+use crate::cli::jobs::{ListArgs, for_each_page, job_table, needs_owner_column};
 use crate::cli::support::exit::{Exit, Failure, Outcome};
 use crate::cli::support::output::{Out, Table};
 use crate::cli::support::screen::{self, Screen};
@@ -52,14 +52,12 @@ fn fetch_job_table(
     limit: u64,
     session: &Session,
 ) -> Result<(Table, bool), Failure> {
-    let (mut listed, mut listed_waits) = (Vec::new(), Vec::new());
-    let next = pages_with_waits(args, limit, session, |jobs, waits| {
-        listed_waits.extend_from_slice(waits);
+    let mut listed = Vec::new();
+    let next = for_each_page(args, limit, session, |jobs| {
         listed.extend_from_slice(jobs);
         Ok(())
     })?;
-    let waits = args.selects_waits().then_some(listed_waits.as_slice());
-    Ok((job_table(&listed, waits, needs_owner_column(&listed)), next.is_some()))
+    Ok((job_table(args, &listed, needs_owner_column(&listed)), next.is_some()))
 }
 
 /// Renders one screen.

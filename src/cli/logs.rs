@@ -21,6 +21,7 @@ use crate::jobs::job::Status;
 use crate::jobs::job::output_event::Heard;
 use crate::jobs::job::signals::Signal;
 use crate::types::JobId;
+use crate::wire::reads::Detail;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -262,7 +263,7 @@ impl OutputGaps {
 
 /// Returns the sleep or signal that a job waits for, if that can be read.
 fn fetch_awaited_sleep_or_signal(id: JobId, session: &Session) -> Option<Signal> {
-    ReadArgs::default().fetch_record(id, false, session).ok()?.wait
+    ReadArgs::default().fetch_job(id, Detail::Record, session).ok()?.record?.wait
 }
 
 /// Returns a notice if the job's output is unavailable because its attempt is detached.

@@ -447,8 +447,8 @@ fn node_table(status: &ClusterStatus) -> Table {
 
 /// Says how many pending jobs are in a wait, unless there are none or the read fails.
 fn describe_waits(session: &Session) -> Option<String> {
-    let filter = Box::new(Filter { limit: 1, ..Filter::default() });
-    let request = Request::ListWaitingJobs { wait: WaitFilter::default(), owner: None, filter };
+    let wait = Some(WaitFilter::default());
+    let request = Filter { wait, limit: 1, ..Filter::default() }.into_request();
     let (Reply::WaitingJobs(page), _) = session.read(request, None).ok()? else {
         return None;
     };

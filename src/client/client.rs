@@ -38,6 +38,7 @@ use crate::wire::message::{
     ClusterStatus, Code, Filter, QueueChanged, QueueFilter, QueueView, Refusal, Reply, Request,
     Submitted, WAIT_MS_MAX, WorkerView,
 };
+use crate::wire::reads::{Findings, Viewpoint};
 use crate::wire::rights;
 
 /// Default timeout for connecting to one address, including the handshake.
@@ -297,7 +298,7 @@ impl Client {
     /// # Errors
     /// [`Error::Refused`] with `NOT_FOUND` if the job does not exist or was purged.
     pub async fn get(&self, id: JobId) -> Result<JobView, Error> {
-        let Reply::Job(job) = self.request(Request::GetJob { id }).await? else {
+        let Reply::Job(job) = self.request(Request::get_job(id)).await? else {
             return Err(unexpected_reply());
         };
         Ok(*job)
@@ -571,11 +572,11 @@ impl Client {
     /// # Errors
     /// Fails if no node is reachable.
     pub async fn cluster_status(&self) -> Result<ClusterStatus, Error> {
-        Ok(self.cluster_health(false).await?.status)
+        Ok(self.cluster_health(Findings::Omit).await?.status)
     }
 
-    /// Like [`Client::cluster_status`]. Only `with_findings` asks the node for its own findings.
-    pub(crate) async fn cluster_health(&self, with_findings: bool) -> Result<Health, Error> {
+    /// Like [`Client::cluster_status`], but can ask the node for its own findings.
+    pub(crate) async fn cluster_health(&self, findings: Findings) -> Result<Health, Error> {
         let began = clock::now();
         let end = began.after(self.request_timeout);
         let sought = began.after(LEADER_WAIT.min(self.request_timeout / 2));
@@ -583,7 +584,7 @@ impl Client {
         let mut interval = PollInterval::with_max_pause(STATUS_PAUSE_MAX);
         let mut failed = None;
         while clock::now() < sought {
-            match self.request_health(with_findings, None, sought).await {
+            match self.request_health(findings, None, sought).await {
                 Ok(health) if health.status.from_leader => return Ok(health),
                 Ok(health) => best = newer_health(best, health),
                 Err(error) => failed = Some(error),
@@ -598,7 +599,7 @@ impl Client {
             let addrs = self.pool.lock_cluster().addrs();
             let own_views = addrs.into_iter().map(|addr| {
                 let until = clock::now().after(LEADER_WAIT).min(end);
-                self.request_health(with_findings, Some(addr), until)
+                self.request_health(findings, Some(addr), until)
             });
             for view in join_all(own_views).await {
                 match view {
@@ -617,15 +618,12 @@ impl Client {
     /// Requests the leader's view of the cluster, or the local view of `node`.
     async fn request_health(
         &self,
-        with_findings: bool,
+        findings: Findings,
         node: Option<Addr>,
         until: Moment,
     ) -> Result<Health, Error> {
-        let local = node.is_some();
-        let request = match with_findings {
-            true => Request::GetHealth { local },
-            false => Request::GetClusterStatus { local },
-        };
+        let of = if node.is_some() { Viewpoint::Local } else { Viewpoint::Leader };
+        let request = Request::GetClusterStatus(of, findings);
         let reply = self.call_with_deadline(request, node, until).await?;
         Health::from_reply(reply).ok_or_else(unexpected_reply)
     }

@@ -17,7 +17,7 @@ use crate::jobs::job::output_event::Heard;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request, WAIT_MS_MAX};
 use crate::wire::output::full::FullOutput;
-use crate::wire::output::{Output, ReadOutput, Source};
+use crate::wire::output::{Asker, Output, ReadOutput, ServedBy, Source};
 
 /// Maximum duration of a long poll. Nodes allow longer polls, but a shorter poll detects a dead
 /// node sooner.
@@ -160,7 +160,7 @@ impl OutputReader {
     async fn poll_node(&mut self) -> Result<Option<Output>, Error> {
         let wait_ms = if self.follows && self.knows_state { POLL_MS_MAX } else { 0 };
         let (id, fence, from, over) = (self.id, self.fence, self.from, self.over);
-        let read = ReadOutput { id, fence, from, over, wait_ms };
+        let read = ReadOutput { id, fence, from, over, wait_ms, served_by: ServedBy::AnyNode };
         if self.is_relayed
             && let Some(output) = self.poll_through_leader(read.clone()).await
         {
@@ -199,8 +199,8 @@ impl OutputReader {
     async fn poll_through_leader(&mut self, read: ReadOutput) -> Option<Output> {
         // It can take as long again until a follower forwards the request.
         let until = clock::now().after(Duration::from_millis(read.wait_ms) + 2 * NODE_TIMEOUT);
-        let reply =
-            self.client.call_with_deadline(Request::ReadOutputAtLeader(read), None, until).await;
+        let request = Request::ReadOutput(ReadOutput { served_by: ServedBy::Leader, ..read });
+        let reply = self.client.call_with_deadline(request, None, until).await;
         let output = if let Ok(Reply::Output(output)) = reply { Some(*output) } else { None };
         let output = output.filter(|output| output.source != Source::Elsewhere);
         self.is_relayed = output.is_some();
@@ -210,7 +210,7 @@ impl OutputReader {
     async fn poll_full_output(&self) -> Result<FullOutput, Error> {
         // After the end of an attempt, look for a later one.
         let (fence, from) = if self.over { (None, 0) } else { (self.fence, self.from) };
-        let request = Request::ReadFullOutput { id: self.id, fence, from, relayed: false };
+        let request = Request::ReadFullOutput { id: self.id, fence, from, asker: Asker::Client };
         let Reply::FullOutput(output) = self.client.request(request).await? else {
             return Err(unexpected_reply());
         };

@@ -29,6 +29,10 @@ impl Page {
     #[doc(hidden)]
     pub fn of(reply: Reply) -> Result<Self, Error> {
         let (reply, index) = told_index(reply);
+        if let Reply::WaitingJobs(page) = reply {
+            let jobs = page.jobs.into_iter().map(|it| it.job.with_wait(it.wait)).collect();
+            return Ok(Self { jobs, next: page.after, index });
+        }
         let Reply::Jobs { jobs, more, after } = reply else { return Err(unexpected_reply()) };
         Ok(Self { jobs, next: after.filter(|_| more), index })
     }
@@ -54,6 +58,9 @@ impl Client {
     /// # Errors
     /// Any [`Error`].
     pub async fn page(&self, filter: Filter) -> Result<Page, Error> {
+        if filter.state.zip(filter.status).is_some_and(|(state, status)| state.status() != status) {
+            return Err(Error::Invalid("the filter's `state` contradicts its `status`".into()));
+        }
         let options = CallOptions::timeout(self.request_timeout);
         Page::of(self.call(filter.into_request(), options).await?)
     }

@@ -25,7 +25,7 @@ use crate::jobs::groups::{GroupException, GroupRules, GroupView};
 use crate::jobs::intake::{Intake, Progress};
 use crate::jobs::job::cause::Cause;
 use crate::jobs::job::owners::CommandAccount;
-use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::record::Record;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{Body, JobView, Serves, Status};
 use crate::jobs::options::{Options, Shown, Tags, setup_rows};
@@ -156,18 +156,10 @@ impl From<&Body> for BodyShape {
 }
 
 impl JobShape {
-    /// Includes the body and the timeline, for `get` and `show`.
+    /// Includes the body, the timeline and the record, for `get` and `show`.
     #[must_use]
     pub fn whole(job: &JobView) -> Self {
-        let body = job.body.as_ref().map(BodyShape::from);
-        let events = timeline(job).into_iter().map(EventShape::from).collect();
-        Self { body, timeline: Some(events), ..Self::from(job) }
-    }
-
-    /// Like [`JobShape::whole`], with the job's lease, usage, checkpoints and signals.
-    pub(crate) fn from_record(record: &JobRecord) -> Self {
-        let JobRecord {
-            job,
+        let Record {
             lease,
             usage,
             checkpoints,
@@ -177,8 +169,8 @@ impl JobShape {
             wait,
             retry_reopens,
             parent,
-        } = record;
-        let whole = Self::whole(job);
+        } = job.record();
+        let row = Self::from(job);
         let usage = usage.as_ref().zip(job.fence);
         Self {
             attempt_lease: lease.map(AttemptLeaseShape::from),
@@ -191,20 +183,21 @@ impl JobShape {
             waiting_for: wait.as_ref().map(SignalShape::without_value),
             signals: signals.iter().map(SignalShape::without_value).collect(),
             timeline: Some(
-                timeline(&view_without_cancelled_wait(record))
+                timeline(&view_without_cancelled_wait(job))
                     .into_iter()
                     .map(EventShape::from)
                     .collect(),
             ),
-            cause: whole.cause.filter(|_| wait.is_none()),
-            ..whole
+            body: job.body.as_ref().map(BodyShape::from),
+            cause: row.cause.filter(|_| wait.is_none()),
+            ..row
         }
     }
 
-    /// Like [`JobShape::from_record`], with the values of the signals.
-    pub(crate) fn with_signal_values(record: &JobRecord) -> Self {
-        let signals = record.signals.iter().map(SignalShape::with_value).collect();
-        Self { signals, ..Self::from_record(record) }
+    /// Like [`JobShape::whole`], with the values of the signals.
+    pub(crate) fn with_signal_values(job: &JobView) -> Self {
+        let signals = job.record().signals.iter().map(SignalShape::with_value).collect();
+        Self { signals, ..Self::whole(job) }
     }
 
     /// Creates a row of a list.

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::format::number::Number;
 use crate::jobs::job::cause::Cause;
-use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::SignalState;
 use crate::jobs::job::{AttemptView, JobView, Status};
 use crate::types::{Fence, Millis};
@@ -116,7 +115,8 @@ pub fn timeline(job: &JobView) -> Vec<Event> {
 
 /// Omits the last attempt of a job that was cancelled during a wait. That attempt has no recorded
 /// end, and would seem to have run until the cancellation.
-pub(crate) fn view_without_cancelled_wait(JobRecord { job, signals, .. }: &JobRecord) -> JobView {
+pub(crate) fn view_without_cancelled_wait(job: &JobView) -> JobView {
+    let signals = &job.record().signals;
     let was_waiting =
         job.status == Status::Cancelled && signals.iter().any(|it| it.state == SignalState::Open);
     JobView { fence: job.fence.filter(|_| !was_waiting), ..job.clone() }

@@ -13,6 +13,7 @@ pub mod cron_spec;
 pub mod declarations;
 pub mod dependencies;
 pub mod duration;
+pub mod filter;
 pub mod groups;
 pub mod intake;
 pub mod job;

@@ -3,10 +3,11 @@
 use serde::{Deserialize, Serialize};
 
 /// A job's lifecycle state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Status {
     /// Waiting to be assigned.
+    #[default]
     Pending,
     /// Assigned to a worker.
     Running,

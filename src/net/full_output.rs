@@ -16,7 +16,7 @@ use crate::queue::job::{Job, Kind};
 use crate::queue::machine::Machine;
 use crate::types::{Fence, JobId, WorkerId};
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::output::full::{Chunk, FullOutput};
+use crate::wire::output::full::{Asker, Chunk, FullOutput};
 use crate::wire::output::relay::{Found, OutputAnswer};
 use crate::wire::reads::Consistency;
 use crate::wire::rights::job_not_found;
@@ -32,7 +32,7 @@ pub(super) async fn serve_read(
     pass: Arc<Pass>,
     (id, fence): (JobId, Option<Fence>),
     from: u64,
-    is_relayed: bool,
+    asker: Asker,
 ) -> Result<Reply, Refusal> {
     let found = replica_queries::queue(&ctx, Consistency::Linearizable, move |machine| {
         let job = machine
@@ -55,8 +55,7 @@ pub(super) async fn serve_read(
     let is_gone = !is_live && !output.running;
     // A node serves its files even if its worker is not registered.
     if !is_gone || worker.is_built_in() {
-        let read =
-            read_from_worker(&ctx, output.clone(), (id, fence), &worker, is_relayed, is_command);
+        let read = read_from_worker(&ctx, output.clone(), (id, fence), &worker, asker, is_command);
         match read.await {
             Err(_) if is_gone => {}
             result => return result,
@@ -77,7 +76,7 @@ async fn read_from_worker(
     mut output: FullOutput,
     (id, fence): (JobId, Fence),
     worker: &WorkerId,
-    is_relayed: bool,
+    asker: Asker,
     is_command: bool,
 ) -> Result<Reply, Refusal> {
     let from = output.from;
@@ -94,9 +93,9 @@ async fn read_from_worker(
     };
     if node != Some(view.node) {
         let nodes = ctx.nodes();
-        let addr = nodes.iter().find(|(id, _)| Some(*id) == node && !is_relayed);
+        let addr = nodes.iter().find(|(id, _)| Some(*id) == node && asker == Asker::Client);
         let (_, addr) = addr.ok_or_else(|| unavailable(&"no node can reach it"))?;
-        let request = Request::ReadFullOutput { id, fence: Some(fence), from, relayed: true };
+        let request = Request::ReadFullOutput { id, fence: Some(fence), from, asker: Asker::Node };
         return source.request(addr, request).await.map_err(|why| unavailable(&why));
     }
     let chunk = match worker.is_built_in() {

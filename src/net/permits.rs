@@ -100,7 +100,6 @@ impl Readers {
         let has_payloads = matches!(
             request.plain(),
             Request::GetJob { .. }
-                | Request::GetJobRecord { .. }
                 | Request::Reserve { .. }
                 | Request::ReadInputs(_)
                 | Request::ReadCalls { .. }

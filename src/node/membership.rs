@@ -26,6 +26,7 @@ use crate::transport::tls::Connector;
 use crate::types::{Index, Level, NodeId};
 use crate::wire::members::{Applicant, MemberChange, MembersChanged};
 use crate::wire::message::{Code, Reply, Request};
+use crate::wire::reads::{Findings, Viewpoint};
 
 /// Timeout of one join request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -184,11 +185,11 @@ impl Joiner<'_> {
         }
         let client = self.build_client(&join.addrs)?;
         let asked = client.call(
-            Request::GetClusterStatus { local: true },
+            Request::GetClusterStatus(Viewpoint::Local, Findings::Omit),
             CallOptions::timeout(IDENTIFY_TIMEOUT),
         );
         match block_on(asked) {
-            Ok(Reply::ClusterStatus(other))
+            Ok(Reply::ClusterStatus(other, _))
                 if !other.cluster_id.is_unknown() && other.cluster_id != known.cluster =>
             {
                 Err(format!(

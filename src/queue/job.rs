@@ -576,6 +576,7 @@ impl Job {
             past: self.past_attempt_views(whole),
             preview: None,
             body: None,
+            record: None,
             layout: ending.map_or(Layout::NONE, Ending::layout),
         }
     }

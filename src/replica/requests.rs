@@ -16,6 +16,7 @@ use crate::replica::reads::{Parked, Read};
 use crate::replica::waiters::{PROPOSAL_TICKS_MAX, Report, Waits};
 use crate::types::{JobId, Level, NodeId, Ticks};
 use crate::wire::message::{Code, RESERVE_JOBS_MAX, Refusal, Reply, Request};
+use crate::wire::reads::{Findings, Viewpoint};
 
 impl<W> Replica<W> {
     #[expect(clippy::too_many_lines, reason = "one short arm per request")]
@@ -200,9 +201,7 @@ impl<W> Replica<W> {
                 self.serve_assignment_poll(waiter, parked, long_poll_deadline(arrived, wait_ms));
             }
             Request::GetJob { .. }
-            | Request::GetJobRecord { .. }
             | Request::ListJobs(_)
-            | Request::ListJobsBySubmission(_)
             | Request::WaitJobs { .. }
             | Request::ListQueues(_)
             | Request::ListGroups { .. }
@@ -211,8 +210,6 @@ impl<W> Replica<W> {
             | Request::ReadInputs(_)
             | Request::ListTokens
             | Request::GetOwners
-            | Request::ListOwnedJobs { .. }
-            | Request::ListWaitingJobs { .. }
             | Request::ReadCalls { .. }
             | Request::Declare { mode: DeclareMode::Check, .. }
             | Request::GetLimits
@@ -229,15 +226,7 @@ impl<W> Replica<W> {
             Request::ReadAt { consistency, .. } => {
                 self.read_with_consistency(consistency, request, waiter, arrived);
             }
-            Request::GetClusterStatus { local } => {
-                self.respond_with_node_view(local, waiter, |replica| {
-                    Reply::ClusterStatus(Box::new(replica.cluster_status()))
-                })
-            }
-            Request::GetHealth { local } => self.respond_with_node_view(local, waiter, |replica| {
-                let health = replica.cluster_health();
-                Reply::Health { status: Box::new(health.status), findings: health.findings }
-            }),
+            Request::GetClusterStatus(of, findings) => self.serve_status(of, findings, waiter),
             Request::ListLog { from, limit } => self.serve_log_listing(from, limit, waiter),
             Request::TransferLeadership { to } => self.request_leader_transfer(to, waiter, arrived),
             Request::ChangeMembers(change) => self.change_members(&change, waiter, arrived),
@@ -249,7 +238,6 @@ impl<W> Replica<W> {
             Request::Watch(asked) => self.start_watch(asked, waiter, arrived),
             // The session handles these requests itself.
             Request::ReadOutput(_)
-            | Request::ReadOutputAtLeader(_)
             | Request::ServeOutput { .. }
             | Request::ReadFullOutput { .. }
             | Request::CheckOutputFiles { .. }
@@ -260,13 +248,19 @@ impl<W> Replica<W> {
     }
 
     /// Responds with this node's view, which must be the leader's unless `local` is set.
-    fn respond_with_node_view(&mut self, local: bool, waiter: W, view: fn(&Self) -> Reply) {
-        if local || self.raft.role() == Role::Leader {
-            self.respond(waiter, view(self));
-        } else {
+    fn serve_status(&mut self, of: Viewpoint, findings: Findings, waiter: W) {
+        if of == Viewpoint::Leader && self.raft.role() != Role::Leader {
             let refusal = self.not_leader_error();
-            self.reject(waiter, refusal);
+            return self.reject(waiter, refusal);
         }
+        let reply = match findings {
+            Findings::Omit => Reply::ClusterStatus(Box::new(self.cluster_status()), None),
+            Findings::Include => {
+                let health = self.cluster_health();
+                Reply::ClusterStatus(Box::new(health.status), Some(health.findings))
+            }
+        };
+        self.respond(waiter, reply);
     }
 
     fn propose_signal(

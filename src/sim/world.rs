@@ -6,9 +6,9 @@ use std::fmt;
 use fastrand::Rng;
 
 use crate::jobs::command::Limits;
+use crate::jobs::filter::Filter;
 use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::replica::core::Replica;
 use crate::replica::input::Input;
 use crate::sim::actors::Actors;

@@ -12,6 +12,7 @@ use crate::net::shared::Ctx;
 use crate::web::response::misplaced;
 use crate::wire::health::Health;
 use crate::wire::message::{Refusal, Request};
+use crate::wire::reads::{Findings, Viewpoint};
 
 /// How long a cached status is used.
 const CACHE_TTL: Duration = Duration::from_millis(500);
@@ -38,12 +39,14 @@ impl Cluster {
         {
             return Ok(health.clone());
         }
-        let asked =
-            client.call(Request::GetHealth { local: false }, CallOptions::timeout(STATUS_TIMEOUT));
+        let asked = client.call(
+            Request::GetClusterStatus(Viewpoint::Leader, Findings::Include),
+            CallOptions::timeout(STATUS_TIMEOUT),
+        );
         let reply = match timeout(STATUS_TIMEOUT, asked).await {
             Ok(Ok(reply)) => reply,
             Ok(Err(_)) | Err(_) => {
-                let own = Request::GetHealth { local: true };
+                let own = Request::GetClusterStatus(Viewpoint::Local, Findings::Include);
                 replica_queries::reply(ctx, own, Duration::ZERO).await?
             }
         };

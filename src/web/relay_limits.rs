@@ -24,7 +24,9 @@ pub(super) struct RelayLimits {
 impl RelayLimits {
     /// Returns the limits of an HTTP request that has just arrived.
     pub(super) fn from_headers(epoch: StallEpoch, headers: &HeaderMap) -> Result<Self, Refusal> {
-        let Some(value) = headers.get(RETRY_MS) else { return Ok(Self { epoch, exhausted_deadline: Moment::NEVER }) };
+        let Some(value) = headers.get(RETRY_MS) else {
+            return Ok(Self { epoch, exhausted_deadline: Moment::NEVER });
+        };
         let retry_ms = value.to_str().ok().and_then(|text| text.parse().ok()).ok_or_else(|| {
             Refusal::invalid("invalid Raftq-Retry-Ms: expected a whole number of milliseconds")
         })?;

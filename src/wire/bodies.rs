@@ -38,11 +38,11 @@ use crate::wire::frame::{Frame, FrameCodec, FrameError};
 use crate::wire::health::StatusBody;
 use crate::wire::members::ChangeMembersBody;
 use crate::wire::output::ReadOutput;
+use crate::wire::reads::{Detail, lists};
 use crate::wire::refusal::truncate;
 use crate::wire::request::{
-    ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX,
-    LIST_JOBS_MAX, LIST_QUEUES_MAX, QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX,
-    WAIT_MS_MAX, Watch, derived_request,
+    ATOMIC_JOBS_MAX, BATCH_BYTES_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, HELD_MAX, LIST_QUEUES_MAX,
+    QueueFilter, RELEASE_JOBS_MAX, Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch, derived_request,
 };
 use crate::wire::{batch_decoding, fast_path, kind, named, reads, rights};
 
@@ -139,17 +139,11 @@ impl Request {
             Self::ReadAt { consistency, read } => {
                 reads::append_with_consistency(*consistency, read, out)
             }
-            &Self::GetJob { id } => {
-                named::encode_into(&GetBody { id, record: false, checkpoints: false }, out)
+            &Self::GetJob { id, detail } => {
+                let (record, checkpoints) = (detail != Detail::Job, detail == Detail::Checkpoints);
+                named::encode_into(&GetBody { id, record, checkpoints }, out)
             }
-            &Self::GetJobRecord { id, checkpoints } => {
-                named::encode_into(&GetBody { id, record: true, checkpoints }, out)
-            }
-            Self::ListJobs(filter) => named::encode_into(filter, out),
-            Self::ListJobsBySubmission(filter) => {
-                let key = named::encode(&ListOrder { by_submission: Some(true) });
-                reads::merge_encoded_maps(&named::encode(filter), &key, out);
-            }
+            Self::ListJobs(filter) => lists::write_list(filter, out),
             Self::ListQueues(filter) => named::encode_into(filter, out),
             Self::ReportProgress(report) => {
                 let ProgressReport { job, fence, percent, note } = report.clone();
@@ -168,13 +162,9 @@ impl Request {
             Self::By { by, request } => rights::encode_request_with_caller(by, request, out),
             Self::Watch(watch) => named::encode_into(watch, out),
             Self::ReadOutput(asked) => named::encode_into(asked, out),
-            Self::ReadOutputAtLeader(asked) => {
-                let key = named::encode(&AtLeader { at_leader: Some(true) });
-                reads::merge_encoded_maps(&named::encode(asked), &key, out);
-            }
             Self::ReadInputs(asked) => named::encode_into(asked, out),
-            &Self::GetHealth { local } => {
-                named::encode_into(&StatusBody { local, findings: true }, out)
+            &Self::GetClusterStatus(of, findings) => {
+                named::encode_into(&StatusBody::new(of, findings), out)
             }
             derived_request!() => self.write_macro_derived_body(out),
         }
@@ -205,7 +195,9 @@ impl Request {
             kind::SUBMIT_JOB => read_submit(name, body),
             kind::SUBMIT_BATCH => read_submit_batch(name, body),
             kind::GET_JOB => read_get_job(name, body),
-            kind::LIST_JOBS => read_list_jobs(name, body),
+            kind::LIST_JOBS | kind::LIST_OWNED_JOBS | kind::LIST_WAITING_JOBS => {
+                lists::read_list(name, frame)
+            }
             kind::RETRY_JOBS => read_retry_jobs(name, body, KeptProgress::Steps),
             kind::RESTART_JOBS => read_retry_jobs(name, body, KeptProgress::Nothing),
             kind::RETRY_KEEPING_WAITS => read_retry_jobs(name, body, KeptProgress::StepsAndWaits),
@@ -301,26 +293,12 @@ struct GetBody {
 
 fn read_get_job(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let GetBody { id, record, checkpoints } = named::decode(name, body)?;
-    Ok(if record { Request::GetJobRecord { id, checkpoints } } else { Request::GetJob { id } })
-}
-
-#[derive(Serialize, Deserialize)]
-struct ListOrder {
-    by_submission: Option<bool>,
-}
-
-fn read_list_jobs(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
-    let filter: Filter = named::decode(name, body)?;
-    reject_if_invalid(name, filter.fault())?;
-    let limit_max = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
-    let limit = filter.limit.min(limit_max);
-    let filter = Box::new(Filter { limit, ..filter });
-    let ListOrder { by_submission } = named::decode(name, body)?;
-    Ok(if by_submission == Some(true) {
-        Request::ListJobsBySubmission(filter)
-    } else {
-        Request::ListJobs(filter)
-    })
+    let detail = match (record, checkpoints) {
+        (false, _) => Detail::Job,
+        (true, false) => Detail::Record,
+        (true, true) => Detail::Checkpoints,
+    };
+    Ok(Request::GetJob { id, detail })
 }
 
 fn read_retry_jobs(
@@ -797,21 +775,11 @@ fn read_list_crons(name: &'static str, body: &[u8]) -> Result<Request, WireError
     Ok(Request::ListCrons(CronFilter { limit, ..filter }))
 }
 
-/// The key of `READ_OUTPUT` that is not a field of [`ReadOutput`].
-#[derive(Serialize, Deserialize)]
-struct AtLeader {
-    at_leader: Option<bool>,
-}
-
 fn read_output_request(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let asked: ReadOutput = named::decode(name, body)?;
     if asked.fence.is_none() && (asked.over || asked.from > 0) {
         let reason = "the `from` and `over` fields require the `fence` field".into();
         return Err(WireError::Invalid { name, reason });
     }
-    let asked = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
-    Ok(match named::decode(name, body)? {
-        AtLeader { at_leader: Some(true) } => Request::ReadOutputAtLeader(asked),
-        AtLeader { .. } => Request::ReadOutput(asked),
-    })
+    Ok(Request::ReadOutput(ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked }))
 }

@@ -43,19 +43,20 @@ mod tests {
     use crate::types::{JobId, QueueName};
     use crate::wire::consistency::Consistency;
     use crate::wire::frame::BODY_BYTES_MAX;
+    use crate::wire::reads::{Findings, Viewpoint};
 
     #[test]
     fn forwarded_request_is_marked_and_decodes_unchanged() {
         let id = JobId([7; 16]);
         let job = NewJob::plain(id, QueueName::default(), Body::Payload("forward".into()));
-        let read = Box::new(Request::GetJob { id });
+        let read = Box::new(Request::get_job(id));
         let requests = [
             Request::ListWorkers,
             Request::SubmitJob(job.clone()),
             Request::SubmitBatch(vec![job.clone()]),
             Request::SubmitAtomic(vec![job]),
             Request::CancelJobs { ids: vec![id] },
-            Request::GetClusterStatus { local: false },
+            Request::GetClusterStatus(Viewpoint::Leader, Findings::Omit),
             Request::ReadAt { consistency: Consistency::Stale, read },
         ];
         for request in requests {

@@ -18,7 +18,6 @@ use crate::jobs::intake::Intake;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::calls::CallsPage;
 use crate::jobs::job::owners::OwnerSettings;
-use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::{Signal, SignalReceipt};
 use crate::jobs::job::waiting::WaitingPage;
 use crate::jobs::job::{JobView, Serves, Status};
@@ -38,10 +37,11 @@ use crate::wire::output::Output;
 use crate::wire::output::full::FullOutput;
 use crate::wire::output::relay::OutputWanted;
 
+pub use crate::jobs::filter::Filter;
 pub use crate::wire::refusal::{Code, LeaderHint, Refusal};
 pub use crate::wire::request::{
-    ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, Filter, HELD_MAX, LIST_JOBS_MAX,
-    LIST_QUEUES_MAX, QueueFilter, RESERVE_JOBS_MAX, Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
+    ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, BATCH_UPDATES_MAX, HELD_MAX, LIST_JOBS_MAX, LIST_QUEUES_MAX,
+    QueueFilter, RESERVE_JOBS_MAX, Request, WAIT_JOBS_MAX, WAIT_MS_MAX, Watch,
 };
 
 /// A node's response. Every request gets exactly one.
@@ -90,8 +90,6 @@ pub enum Reply {
     /// New assignments; empty after a timeout.
     Reserved(Vec<Attempt>),
     Job(Box<JobView>),
-    /// The response to a [`Request::GetJobRecord`].
-    JobRecord(Box<JobRecord>),
     /// A page of jobs.
     Jobs {
         /// The jobs, without their bodies.
@@ -106,12 +104,8 @@ pub enum Reply {
     /// Each job's status after the cancel.
     Cancelled(Vec<Result<Status, Refusal>>),
     Workers(Vec<WorkerView>),
-    ClusterStatus(Box<ClusterStatus>),
-    /// Like `ClusterStatus`, with the findings.
-    Health {
-        status: Box<ClusterStatus>,
-        findings: Vec<crate::wire::health::finding::Finding>,
-    },
+    /// The findings are present if the request asked for them, and the node knows that key.
+    ClusterStatus(Box<ClusterStatus>, Option<Vec<crate::wire::health::finding::Finding>>),
     MembersChanged(MembersChanged),
     Log(Vec<LogLine>),
     /// The transfer to this node has started.
@@ -195,7 +189,7 @@ pub enum Reply {
     ReadAt {
         /// The last entry that the read saw.
         index: Index,
-        /// Always a [`Reply::Job`], `JobRecord`, `Jobs`, `Workers`, `Queues` or `Groups`.
+        /// Always a [`Reply::Job`], `Jobs`, `Workers`, `Queues` or `Groups`.
         /// [`Reply::Explained`] has its own index.
         reply: Box<Self>,
     },

@@ -14,7 +14,7 @@ use crate::jobs::dependencies::Members;
 use crate::jobs::groups::QueueGroups;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::calls::CallResults;
-use crate::jobs::job::record::{JobRecord, RunningLease};
+use crate::jobs::job::record::Record;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::waiting::WaitingJob;
 use crate::jobs::job::{JobView, Status};
@@ -68,12 +68,12 @@ impl Reply {
             Self::Updated(_) => kind::UPDATED,
             Self::Released { .. } => kind::RELEASED,
             Self::Reserved(_) => kind::RESERVED,
-            Self::Job(_) | Self::JobRecord(_) => kind::JOB,
+            Self::Job(_) => kind::JOB,
             Self::Jobs { .. } => kind::JOBS,
             Self::Waited(_) => kind::WAITED,
             Self::Cancelled(_) => kind::CANCELLED,
             Self::Workers(_) => kind::WORKERS,
-            Self::ClusterStatus(_) | Self::Health { .. } => kind::CLUSTER_STATUS,
+            Self::ClusterStatus(..) => kind::CLUSTER_STATUS,
             Self::Log(_) => kind::LOG,
             Self::Transferred { .. } => kind::TRANSFERRED,
             Self::MembersChanged(_) => kind::MEMBERS_CHANGED,
@@ -185,8 +185,9 @@ impl Reply {
             reason = "other responses are small and need no truncation"
         )]
         let held = match self {
-            Self::Job(job) => job_bytes_max(job),
-            Self::JobRecord(record) => record_bytes_max(record),
+            Self::Job(job) => {
+                job_bytes_max(job) + job.record.as_deref().map_or(0, record_bytes_max)
+            }
             Self::Jobs { jobs, .. } => jobs.iter().map(job_bytes_max).sum(),
             Self::WaitingJobs(page) => page.jobs.iter().map(waiting_job_bytes_max).sum(),
             Self::Reserved(jobs) => jobs.iter().map(assignment_bytes_max).sum(),
@@ -361,7 +362,7 @@ impl Reply {
             kind::RESERVED => {
                 named::decode(name, body).map(|Assignments { jobs }| Self::Reserved(jobs))
             }
-            kind::JOB => read_job(name, body),
+            kind::JOB => named::decode(name, body).map(Self::Job),
             kind::JOBS => named::decode(name, body)
                 .map(|JobsBody { jobs, more, after }| Self::Jobs { jobs, more, after }),
             kind::WAITED => {
@@ -495,7 +496,6 @@ impl Reply {
             Self::Released { count } => named::encode(&CountBody { count: *count }),
             Self::Reserved(jobs) => named::encode(&List { key: "jobs", items: jobs }),
             Self::Job(job) => named::encode(job),
-            Self::JobRecord(record) => encode_job_record(record),
             Self::Jobs { jobs, more, after } => {
                 named::encode(&JobsOut { jobs, more: *more, after: *after })
             }
@@ -507,8 +507,8 @@ impl Reply {
                 encode_results(results, |status| StatusBody { status: *status })
             }
             Self::Workers(workers) => named::encode(&List { key: "workers", items: workers }),
-            Self::ClusterStatus(status) => named::encode(status),
-            Self::Health { status, findings } => Health::encode(status, findings),
+            Self::ClusterStatus(status, None) => named::encode(status),
+            Self::ClusterStatus(status, Some(findings)) => Health::encode(status, findings),
             Self::Log(entries) => named::encode(&List { key: "entries", items: entries }),
             Self::Transferred { to } => named::encode(&ToBody { to: *to }),
             Self::MembersChanged(done) => named::encode(done),
@@ -558,7 +558,6 @@ impl Reply {
                 | Self::AttemptRead { .. }
                 | Self::Reserved(_)
                 | Self::Job(_)
-                | Self::JobRecord(_)
                 | Self::Jobs { .. }
                 | Self::WaitingJobs(_)
                 | Self::Waited(_)
@@ -566,8 +565,7 @@ impl Reply {
                 | Self::Leases { .. }
                 | Self::Resources(_)
                 | Self::Workflow(_)
-                | Self::ClusterStatus(_)
-                | Self::Health { .. }
+                | Self::ClusterStatus(..)
                 | Self::Log(_)
                 | Self::Queues { .. }
                 | Self::Groups(_)
@@ -584,92 +582,6 @@ impl Reply {
         );
         Refusal { unknown: !is_read, ..Refusal::new(Code::ResourceExhausted, message) }
     }
-}
-
-/// The key that `JOB` has in addition to the job's, if the request asked for it.
-#[derive(Serialize, Deserialize)]
-struct RecordKey {
-    record: Option<RecordBody>,
-}
-
-#[derive(Serialize, Deserialize)]
-struct RecordBody {
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    lease: Option<RunningLease>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    usage: Option<JobUsage>,
-    #[serde(default, deserialize_with = "list")]
-    checkpoints: Vec<Checkpoint>,
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
-    failures: Vec<SavedFailure>,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    stale_inputs: bool,
-    #[serde(default, deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
-    signals: Vec<Signal>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    wait: Option<Signal>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    retry_reopens: Option<String>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    parent: Option<JobId>,
-}
-
-fn encode_job_record(record: &JobRecord) -> Bytes {
-    let JobRecord {
-        job,
-        lease,
-        usage,
-        checkpoints,
-        failures,
-        stale_inputs,
-        signals,
-        wait,
-        retry_reopens,
-        parent,
-    } = record;
-    let added = RecordBody {
-        lease: *lease,
-        usage: usage.clone(),
-        checkpoints: checkpoints.clone(),
-        failures: failures.clone(),
-        stale_inputs: *stale_inputs,
-        signals: signals.clone(),
-        wait: wait.clone(),
-        retry_reopens: retry_reopens.clone(),
-        parent: *parent,
-    };
-    let (added, mut body) = (RecordKey { record: Some(added) }, BytesMut::new());
-    reads::merge_encoded_maps(&named::encode(job), &named::encode(&added), &mut body);
-    body.freeze()
-}
-
-fn read_job(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
-    let job: Box<JobView> = named::decode(name, body)?;
-    Ok(match named::decode::<RecordKey>(name, body)?.record {
-        Some(RecordBody {
-            lease,
-            usage,
-            checkpoints,
-            failures,
-            stale_inputs,
-            signals,
-            wait,
-            retry_reopens,
-            parent,
-        }) => Reply::JobRecord(Box::new(JobRecord {
-            job: *job,
-            lease,
-            usage,
-            checkpoints,
-            failures,
-            stale_inputs,
-            signals,
-            wait,
-            retry_reopens,
-            parent,
-        })),
-        None => Reply::Job(job),
-    })
 }
 
 #[derive(Serialize, Deserialize)]
@@ -726,16 +638,12 @@ fn job_bytes_max(job: &JobView) -> usize {
         + job.body.as_ref().map_or(0, encoded_body_bytes_upper_bound)
 }
 
-fn record_bytes_max(record: &JobRecord) -> usize {
+fn record_bytes_max(record: &Record) -> usize {
     let usage = record.usage.as_ref().map_or(0, usage_bytes_max);
     let signals: usize = record.signals.iter().chain(&record.wait).map(signal_bytes_max).sum();
     let reopened = record.retry_reopens.as_ref().map_or(0, String::len);
-    job_bytes_max(&record.job)
-        + reopened
-        + usage
-        + checkpoints_bytes_max(&record.checkpoints)
-        + failures_bytes_max(&record.failures)
-        + signals
+    let steps = checkpoints_bytes_max(&record.checkpoints) + failures_bytes_max(&record.failures);
+    reopened + usage + steps + signals
 }
 
 fn signal_bytes_max(signal: &Signal) -> usize {
@@ -827,6 +735,7 @@ fn without_body_and_past_attempts(job: &JobView) -> JobView {
         interrupted: job.interrupted,
         past: Vec::new(),
         body: None,
+        record: None,
         layout: job.layout.clone(),
     }
 }

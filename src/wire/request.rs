@@ -13,6 +13,7 @@ use crate::jobs::command::{Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CronChange, MissedChoice, NewCron, Placing};
 use crate::jobs::declarations::{Declarations, DeclareMode};
 use crate::jobs::dependencies::inputs::ReadInputs;
+use crate::jobs::filter::{Filter, State};
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::calls::CallRequest;
@@ -20,18 +21,16 @@ use crate::jobs::job::correction::Correction;
 #[cfg(feature = "server")]
 use crate::jobs::job::signals::SendOptions;
 use crate::jobs::job::signals::{WaitRequest, invalid_signal_error, signal_name_error};
-use crate::jobs::job::waiting::WaitFilter;
-use crate::jobs::job::{Body, ERROR_BYTES_MAX, NewJob, Status, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Body, ERROR_BYTES_MAX, NewJob, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptNote, AttemptReport};
 use crate::jobs::options::Tags;
 use crate::jobs::queue_rules::{QueueChange, Retain};
 use crate::jobs::resources::Needs;
 use crate::msgpack::unpack::list;
 use crate::types::{
-    CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName, Tag,
+    CronName, Fence, GroupName, Incarnation, Index, JobId, Level, Millis, NodeId, QueueName,
     WorkerId,
 };
 use crate::wire::calls::{
@@ -42,9 +41,10 @@ use crate::wire::crons::CronFilter;
 use crate::wire::error::{WireError, check_count, reject_if_invalid, unexpected_kind};
 use crate::wire::frame::Frame;
 use crate::wire::members::MemberChange;
-use crate::wire::output::ReadOutput;
-use crate::wire::output::full::CHECKED_MAX;
+use crate::wire::output::full::{Asker, CHECKED_MAX};
 use crate::wire::output::relay::{OutputAnswer, RESPONSE_BYTES_MAX};
+use crate::wire::output::{ReadOutput, ServedBy};
+use crate::wire::reads::choices::{Detail, Findings, Viewpoint};
 use crate::wire::refusal::truncate;
 use crate::wire::{kind, named};
 
@@ -201,17 +201,12 @@ requests! {
         /// Requeues a worker's jobs: `Reply::Released`. Leader only.
         ReleaseJobs(Release),
         /// Reads one job: `Reply::Job`. Linearizable on any node.
-        GetJob { id: JobId },
-        /// Like [`Request::GetJob`], with the job's lease, usage and optionally checkpoints:
-        /// `Reply::JobRecord`.
-        GetJobRecord { id: JobId, checkpoints: bool },
-        /// Reads a page of jobs, ordered by id: `Reply::Jobs`. Linearizable on any node.
+        GetJob { id: JobId, detail: Detail },
+        /// Reads a page of jobs: `Reply::Jobs`, or `Reply::WaitingJobs` if the filter has `wait`.
+        /// Linearizable on any node.
         ListJobs(Box<Filter>),
-        /// Like [`Request::ListJobs`], in the order of submission. An older node orders by id.
-        ListJobsBySubmission(Box<Filter>),
-        /// Like [`Request::GetClusterStatus`], with the findings: `Reply::Health`. An older node
-        /// responds with `Reply::ClusterStatus`.
-        GetHealth { local: bool },
+        /// Reads the cluster's status: `Reply::ClusterStatus`.
+        GetClusterStatus(Viewpoint, Findings),
         /// Lists the workers: `Reply::Workers`. Linearizable on any node.
         ListWorkers,
         /// Adds, replaces or removes a node: `Reply::MembersChanged`. Leader only.
@@ -243,9 +238,6 @@ requests! {
         ListCrons(CronFilter),
         /// Reads a job's output from the node that runs the job: `Reply::Output`.
         ReadOutput(ReadOutput),
-        /// Like [`Request::ReadOutput`], but leader only. A follower sends it for a job on an
-        /// external worker, whose live output only the leader can read.
-        ReadOutputAtLeader(ReadOutput),
         /// Reads a page of a job's inputs: `Reply::Inputs`. Linearizable on any node.
         ReadInputs(ReadInputs),
         /// Changes the cluster's tokens: `Reply::KeysChanged`. Leader only.
@@ -263,8 +255,8 @@ requests! {
         /// own index.
         ReadAt {
             consistency: Consistency,
-            /// Always a [`Request::GetJob`], `GetJobRecord`, `ListJobs`, `ListJobsBySubmission`,
-            /// `ListOwnedJobs`, `ListWorkers`, `ListQueues`, `ListGroups` or `WhyJob`.
+            /// Always a [`Request::GetJob`], `ListJobs`, `ListWorkers`, `ListQueues`, `ListGroups`
+            /// or `WhyJob`.
             read: Box<Self>,
         },
     }
@@ -299,12 +291,6 @@ requests! {
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
         } = CANCEL_JOBS,
-        /// Reads the cluster's status: `Reply::ClusterStatus`. Leader only, unless `local` is set.
-        GetClusterStatus {
-            /// Return this node's own view.
-            #[serde(default)]
-            local: bool,
-        } = GET_CLUSTER_STATUS,
         /// Reads summaries of this node's log entries: `Reply::Log`.
         ListLog {
             #[serde(default)]
@@ -460,9 +446,8 @@ requests! {
             fence: Option<Fence>,
             #[serde(default)]
             from: u64,
-            /// Another node has relayed the request, so it must not be relayed again.
-            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            relayed: bool,
+            #[serde(default, rename = "relayed", skip_serializing_if = "Asker::is_client")]
+            asker: Asker,
         } = READ_FULL_OUTPUT,
         /// Finds the attempts whose output a worker need not keep: `Reply::UnusedOutputFiles`. Any
         /// node.
@@ -506,13 +491,6 @@ requests! {
         } = SEND_SIGNAL,
         /// Sets whether new commands get an owner: `Reply::KeysChanged`. Leader only.
         SetOwners { enabled: bool } = SET_OWNERS,
-        /// Like [`Request::ListJobsBySubmission`], for one owner. It has its own frame kind,
-        /// because an older node would ignore a new key, and list everybody's jobs.
-        ListOwnedJobs {
-            owner: GroupName,
-            #[serde(default)]
-            filter: Box<Filter>,
-        } = LIST_OWNED_JOBS,
         /// Gives one group its own limit or rate: `Reply::QueueChanged`. Leader only.
         ChangeGroupException {
             queue: QueueName,
@@ -541,15 +519,6 @@ requests! {
             #[serde(skip_serializing_if = "Option::is_none")]
             key: Option<String>,
         } = REPLACE_SIGNAL,
-        /// Reads a page of jobs that are in a wait: `Reply::WaitingJobs`. Linearizable on any node.
-        ListWaitingJobs {
-            #[serde(default)]
-            wait: WaitFilter,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            owner: Option<GroupName>,
-            #[serde(default)]
-            filter: Box<Filter>,
-        } = LIST_WAITING_JOBS,
         /// Says why a script is about to be killed at a wait: `Reply::ProgressNoted`. Leader only.
         NoteWaitError { job: JobId, fence: Fence, error: String } = NOTE_WAIT_ERROR,
         /// Lets the next retry of failed or cancelled jobs run the matching steps, waits and calls
@@ -654,6 +623,12 @@ impl Request {
         }
     }
 
+    /// Builds the request for a job without its record.
+    #[must_use]
+    pub fn get_job(id: JobId) -> Self {
+        Self::GetJob { id, detail: Detail::Job }
+    }
+
     /// Builds the request that checks a job's needs, unless the job needs only one slot.
     #[cfg(feature = "server")]
     pub(crate) fn resource_check_for_job(job: &NewJob) -> Option<Self> {
@@ -733,10 +708,10 @@ impl Request {
             // Reads.
             Self::GetLimits => const { &define_call((k::GET_LIMITS, k::LIMITS), Follower, Reads, Read, 0, "get the limits") },
             Self::PreviewPurge { .. } => const { &define_call((k::PREVIEW_PURGE, k::PURGE_PREVIEW), Follower, Reads, Admin, 0, "check the new limits") },
-            Self::GetJob { .. } | Self::GetJobRecord { .. } => const { &define_call((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
-            Self::ListJobs(_) | Self::ListJobsBySubmission(_) => const { &define_call((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
-            Self::ListWaitingJobs { .. } => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs") },
-            Self::ListOwnedJobs { .. } => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs") },
+            Self::GetJob { .. } => const { &define_call((k::GET_JOB, k::JOB), Follower, Reads, Read, 0, "get") },
+            Self::ListJobs(filter) if filter.wait.is_some() => const { &define_call((k::LIST_WAITING_JOBS, k::WAITING_JOBS), Follower, Reads, Read, 0, "list waiting jobs") },
+            Self::ListJobs(filter) if filter.owner.is_some() => const { &define_call((k::LIST_OWNED_JOBS, k::JOBS), Follower, Reads, Read, 0, "list an owner's jobs") },
+            Self::ListJobs(_) => const { &define_call((k::LIST_JOBS, k::JOBS), Follower, Reads, Read, 0, "list jobs") },
             Self::WaitJobs { .. } => const { &define_call((k::WAIT_JOBS, k::WAITED), Follower, Reads, Read, STARTS_WORK, "wait for") },
             Self::ReadCalls { .. } => const { &define_call((k::READ_CALLS, k::CALLS), Follower, Reads, Work, 0, "read the results of the calls of") },
             Self::WhyJob { .. } => const { &define_call((k::WHY_JOB, k::EXPLAINED), Follower, Reads, Read, 0, "explain") },
@@ -750,8 +725,8 @@ impl Request {
             Self::ListGroups { .. } => const { &define_call((k::LIST_GROUPS, k::GROUPS), Follower, Reads, Read, 0, "list groups") },
             Self::ListCrons(_) => const { &define_call((k::LIST_CRONS, k::CRONS), Follower, Reads, Read, 0, "list crons") },
             Self::Watch(_) => const { &define_call((k::WATCH, k::WATCHED), Anybody, Reads, Read, STARTS_WORK, "watch") },
-            Self::ReadOutput(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
-            Self::ReadOutputAtLeader(_) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
+            Self::ReadOutput(ReadOutput { served_by: ServedBy::AnyNode, .. }) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Anybody, Reads, Read, STARTS_WORK, "read the output of") },
+            Self::ReadOutput(ReadOutput { served_by: ServedBy::Leader, .. }) => const { &define_call((k::READ_OUTPUT, k::OUTPUT), Leader, Reads, Read, STARTS_WORK, "read the output of") },
             Self::ReadInputs(ReadInputs { fence: None, .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Read, 0, "read the inputs of") },
             Self::ReadInputs(ReadInputs { fence: Some(_), .. }) => const { &define_call((k::READ_INPUTS, k::INPUTS), Follower, Reads, Work, 0, "read the inputs of an attempt of") },
             Self::ReadCheckpoints { fence: None, .. } => const { &define_call((k::READ_CHECKPOINTS, k::CHECKPOINTS), Follower, Reads, Read, 0, "read the checkpoints of") },
@@ -787,8 +762,8 @@ impl Request {
             Self::ListTokens => const { &define_call((k::LIST_TOKENS, k::TOKENS), Follower, Reads, Admin, 0, "list tokens") },
             // Nodes.
             Self::Ping => const { &define_call((k::PING, k::PONG), Anybody, Reads, Any, 0, "ping") },
-            Self::GetClusterStatus { local: false } | Self::GetHealth { local: false } => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
-            Self::GetClusterStatus { local: true } | Self::GetHealth { local: true } => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus(Viewpoint::Leader, _) => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Leader, Reads, Any, 0, "get the cluster status") },
+            Self::GetClusterStatus(Viewpoint::Local, _) => const { &define_call((k::GET_CLUSTER_STATUS, k::CLUSTER_STATUS), Anybody, Reads, Any, 0, "get the cluster status") },
             Self::ListLog { .. } => const { &define_call((k::LIST_LOG, k::LOG), Anybody, Reads, Read, 0, "list the log") },
             Self::TransferLeadership { to: Some(_) } => const { &define_call((k::TRANSFER_LEADERSHIP, k::TRANSFERRED), Leader, Controls, Admin, IS_WRITE | STARTS_WORK, "transfer leadership to node") },
             // A repeated request would reach the new leader and move leadership again.
@@ -866,15 +841,7 @@ impl Request {
             Self::ReplaceSignal { name: signal, value, key, .. } => {
                 reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
             }
-            Self::ListWaitingJobs { wait, filter, .. } => {
-                reject_if_invalid(name, filter.fault().or_else(|| wait.validation_error()))?;
-                filter.limit = cap(filter.limit, LIST_JOBS_MAX);
-            }
             Self::NoteWaitError { error, .. } => *error = truncate(error, ERROR_BYTES_MAX).into(),
-            Self::ListOwnedJobs { filter, .. } => {
-                reject_if_invalid(name, filter.fault())?;
-                filter.limit = cap(filter.limit, LIST_JOBS_MAX);
-            }
             Self::ChangeGroupException { change, .. } => {
                 reject_if_invalid(name, change.validation_error())?;
             }
@@ -894,7 +861,6 @@ impl Request {
             Self::WhyJob { .. }
             | Self::CloseBatch { .. }
             | Self::RunStaged { .. }
-            | Self::GetClusterStatus { .. }
             | Self::TransferLeadership { .. }
             | Self::ChangeWorker { .. }
             | Self::ForgetWorker { .. }
@@ -924,11 +890,9 @@ impl Request {
             | Self::WriteFailure(_)
             | Self::ReleaseJobs(_)
             | Self::GetJob { .. }
-            | Self::GetJobRecord { .. }
             | Self::ListJobs(_)
-            | Self::ListJobsBySubmission(_)
             | Self::ListWorkers
-            | Self::GetHealth { .. }
+            | Self::GetClusterStatus(..)
             | Self::ChangeMembers(_)
             | Self::HoldLevel { .. }
             | Self::ListQueues(_)
@@ -941,7 +905,6 @@ impl Request {
             | Self::AddCron(..)
             | Self::ListCrons(_)
             | Self::ReadOutput(_)
-            | Self::ReadOutputAtLeader(_)
             | Self::ReadInputs(_)
             | Self::ChangeKeys(_)
             | Self::ListTokens
@@ -960,6 +923,9 @@ impl Request {
             Self::WriteFailure(_) | Self::RedoJobs { .. } => Level::SAVED_FAILURES,
             Self::Call(_) | Self::ReadCalls { .. } => Level::CALLS,
             Self::Declare { .. } => Level::DECLARATIONS,
+            Self::ListJobs(filter) if filter.state.is_some_and(State::is_part_of_pending) => {
+                Level::LISTED_STATES
+            }
             _ => Level::FLOOR,
         }
     }
@@ -1065,7 +1031,6 @@ impl Request {
             | Self::Reserve { wait_ms, .. }
             | Self::ServeOutput { wait_ms, .. }
             | Self::ReadAsAttempt { wait_ms, .. }
-            | Self::ReadOutputAtLeader(ReadOutput { wait_ms, .. })
             | Self::ReadOutput(ReadOutput { wait_ms, .. }) => Some(*wait_ms),
             Self::Watch(watch) => Some(watch.wait_ms),
             _ => None,
@@ -1081,8 +1046,7 @@ impl Request {
             Self::SubmitBatch(jobs) | Self::SubmitAtomic(jobs) => {
                 jobs.iter().map(|job| job.id).collect()
             }
-            Self::GetJob { id }
-            | Self::GetJobRecord { id, .. }
+            Self::GetJob { id, .. }
             | Self::WhyJob { id }
             | Self::GetUsage { id }
             | Self::GetWorkflow { id }
@@ -1097,7 +1061,6 @@ impl Request {
             | Self::WaitForChild { job: id, .. }
             | Self::ReadCalls { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
-            | Self::ReadOutputAtLeader(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }
             | Self::ReadInputs(ReadInputs { id, .. })
             | Self::ChangeCron { change: CronChange::Trigger(id), .. } => vec![*id],
@@ -1134,10 +1097,8 @@ impl Request {
             | Self::CheckNeeds { .. }
             | Self::CheckOutputFiles { .. }
             | Self::ListJobs(_)
-            | Self::ListJobsBySubmission(_)
             | Self::ListWorkers
-            | Self::GetClusterStatus { .. }
-            | Self::GetHealth { .. }
+            | Self::GetClusterStatus(..)
             | Self::ListLog { .. }
             | Self::ChangeMembers(_)
             | Self::HoldLevel { .. }
@@ -1158,8 +1119,6 @@ impl Request {
             | Self::RunStaged { .. }
             | Self::SetOwners { .. }
             | Self::GetOwners
-            | Self::ListOwnedJobs { .. }
-            | Self::ListWaitingJobs { .. }
             | Self::ChangeGroupException { .. }
             | Self::Declare { .. }
             | Self::ListTokens => Vec::new(),
@@ -1196,56 +1155,6 @@ pub struct Watch {
     pub no_progress: bool,
     /// How long to wait for the first event; capped at [`WAIT_MS_MAX`].
     pub wait_ms: u64,
-}
-
-/// Which jobs to list.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Filter {
-    /// Only jobs with this status.
-    pub status: Option<Status>,
-    /// Only jobs of this queue.
-    pub queue: Option<QueueName>,
-    /// Only jobs that are running on this worker, or last ran on it.
-    pub worker: Option<WorkerId>,
-    /// Start after this job, or at this cursor of the previous page.
-    pub after: Option<JobId>,
-    /// Page size; 0 means 100.
-    pub limit: u32,
-    /// Only jobs that require this tag.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub tag: Option<Tag>,
-    /// Only jobs whose command or UTF-8 payload contains this text, ignoring case.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub text: Option<String>,
-    /// Only jobs submitted at or after this time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub since_ms: Option<Millis>,
-    /// Only jobs submitted at or before this time.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub until_ms: Option<Millis>,
-    /// Only jobs whose id starts or ends with this text, which has 4 to 31 hexadecimal digits.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub id_part: Option<String>,
-    /// List the most recently submitted jobs first. A `Request::ListJobs` that you send yourself
-    /// uses descending id order.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub newest: bool,
-    /// Include `JobView::preview`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
-    pub previews: bool,
-    /// Only the members of this callback's batch, in submission order.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub batch: Option<JobId>,
-    /// Only jobs that this cron submitted.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cron: Option<CronName>,
-    /// Only jobs that have all of this metadata.
-    #[serde(skip_serializing_if = "Metadata::is_empty")]
-    pub meta: Metadata,
-    /// Only jobs of this group.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub group: Option<GroupName>,
 }
 
 /// Upper bound on an encoded job's keys, headers and names.

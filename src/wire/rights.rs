@@ -97,19 +97,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                 queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
             }
         },
-        Request::ListJobs(filter) | Request::ListJobsBySubmission(filter) => {
-            let Filter { batch, status, after, limit, newest, previews, .. } = **filter;
-            let members =
-                Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
-            authorize_job_listing(
-                pass,
-                filter.queue.as_ref(),
-                batch.is_some() && **filter == members,
-            )
-        }
-        Request::ListOwnedJobs { filter, .. } | Request::ListWaitingJobs { filter, .. } => {
-            authorize_job_listing(pass, filter.queue.as_ref(), false)
-        }
+        Request::ListJobs(filter) => authorize_job_listing(pass, filter),
         Request::ListGroups { queues, .. } => {
             queues.iter().try_for_each(|queue| check_queue(pass, Some(queue)))
         }
@@ -142,16 +130,15 @@ pub(crate) fn check_role(pass: &Pass, needed: Right) -> Result<(), Refusal> {
 /// Checks that `pass` may list jobs. A plain list of a batch's members needs no queue, and the jobs
 /// of other queues are removed from its response. A search does need a queue, because its cursor
 /// would reveal whether a removed job matched.
-pub(crate) fn authorize_job_listing(
-    pass: &Pass,
-    queue: Option<&QueueName>,
-    is_member_list: bool,
-) -> Result<(), Refusal> {
-    match queue {
-        None if is_member_list => Ok(()),
+fn authorize_job_listing(pass: &Pass, filter: &Filter) -> Result<(), Refusal> {
+    let Filter { batch, status, after, limit, newest, previews, order, .. } = *filter;
+    let members =
+        Filter { batch, status, after, limit, newest, previews, order, ..Filter::default() };
+    match &filter.queue {
+        None if batch.is_some() && *filter == members => Ok(()),
         None => check_queue(pass, None)
             .map_err(|no| permission_denied(format!("{}: specify a queue (--queue)", no.message))),
-        Some(_) => check_queue(pass, queue),
+        Some(queue) => check_queue(pass, Some(queue)),
     }
 }
 
@@ -234,7 +221,6 @@ pub(crate) fn for_each_options(reply: &mut Reply, visit: &impl Fn(&mut Option<Ar
     // No wildcard, so that a new response cannot show values by omission.
     match reply {
         Reply::Job(job) => visit(&mut job.options),
-        Reply::JobRecord(record) => visit(&mut record.job.options),
         Reply::Jobs { jobs, .. } => jobs.iter_mut().for_each(|job| visit(&mut job.options)),
         Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(|job| visit(&mut job.options)),
         Reply::WaitingJobs(page) => page.jobs.iter_mut().for_each(|it| visit(&mut it.job.options)),
@@ -255,8 +241,7 @@ pub(crate) fn for_each_options(reply: &mut Reply, visit: &impl Fn(&mut Option<Ar
         | Reply::Released { .. }
         | Reply::Cancelled(_)
         | Reply::Workers(_)
-        | Reply::ClusterStatus(_)
-        | Reply::Health { .. }
+        | Reply::ClusterStatus(..)
         | Reply::Log(_)
         | Reply::Transferred { .. }
         | Reply::MembersChanged(_)
@@ -314,9 +299,6 @@ pub fn shown(pass: &Pass, mut reply: Reply) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other responses need no filtering")]
     match reply {
         Reply::Job(job) if !pass.is_for(&job.queue) => Reply::Refused(job_not_found(job.id)),
-        Reply::JobRecord(it) if !pass.is_for(&it.job.queue) => {
-            Reply::Refused(job_not_found(it.job.id))
-        }
         Reply::Usage(usage) if !pass.is_for(&usage.queue) => {
             Reply::Refused(job_not_found(usage.id))
         }

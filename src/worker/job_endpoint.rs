@@ -29,6 +29,7 @@ use crate::wire::frame::{
 };
 use crate::wire::hello::{Hello, IN_FLIGHT_MAX, Reject, VERSION, Welcome};
 use crate::wire::message::{Code, Refusal, Reply, Request};
+use crate::wire::output::{ReadOutput, ServedBy};
 
 /// Maximum open connections. More are closed immediately.
 const CONNECTIONS_MAX: usize = 512;
@@ -221,10 +222,9 @@ impl Server {
                 .await?
             }
             Request::GetJob { .. }
-            | Request::GetJobRecord { .. }
             | Request::WaitJobs { .. }
             | Request::ReadInputs(_)
-            | Request::ReadOutput(_)
+            | Request::ReadOutput(ReadOutput { served_by: ServedBy::AnyNode, .. })
             | Request::ReadFullOutput { .. }
             | Request::ReadAt { .. } => return self.forward_read(own, &request).await,
             _ => {

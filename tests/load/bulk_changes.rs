@@ -60,7 +60,7 @@ fn through_leader_kill(
     let leader = usize::try_from(status["leader"].as_u64().unwrap()).unwrap();
     let read = |number, consistency, addr: &str| {
         let options = CallOptions::timeout(WAIT_TIMEOUT).node(addr);
-        match client.read(Request::GetJob { id: id(number) }, consistency, options).unwrap() {
+        match client.read(Request::get_job(id(number)), consistency, options).unwrap() {
             (Reply::Job(job), index) => (job.status == Status::Cancelled, index),
             other => panic!("{other:?}"),
         }

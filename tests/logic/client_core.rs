@@ -339,7 +339,7 @@ fn submit_that_times_out_before_it_is_proposed_is_a_definite_failure() {
 
 #[test]
 fn unanswered_read_is_reported_as_a_timeout() {
-    let mut world = World::new(Request::GetJob { id: JobId([7; 16]) }, 1);
+    let mut world = World::new(Request::get_job(JobId([7; 16])), 1);
     let addr = world.sends_to();
     world.lose_connection(&addr, true);
     let error = world.error_at_deadline();

@@ -144,7 +144,7 @@ impl Node {
     }
 
     fn payload(&mut self, number: u8) -> Bytes {
-        match self.ask(Request::GetJob { id: id(number) }) {
+        match self.ask(Request::get_job(id(number))) {
             Reply::Job(view) => match view.body {
                 Some(Body::Payload(payload)) => payload,
                 other => panic!("{other:?}"),
@@ -231,7 +231,7 @@ fn large_output_is_read_from_the_log_and_then_from_a_snapshot() {
         assert_eq!(report(&mut node, last, Some(1 << 20)), Reply::Updated(vec![Ok(())]));
         assert!(node.replica.machine().memory_bytes() < 16 << 10);
         for number in 1..=last {
-            let Reply::Job(view) = node.ask(Request::GetJob { id: id(number) }) else { panic!() };
+            let Reply::Job(view) = node.ask(Request::get_job(id(number))) else { panic!() };
             assert!(view.output == output(number) && !view.output_cut, "job {number}");
         }
     }
@@ -259,7 +259,7 @@ fn state_pinned_for_a_backup_can_read_payloads_of_purged_jobs() {
     assert!(image.parts().all(|part| part.is_ok()));
     drop(pinned);
     while node.log.release_oldest(image.applied_index()).unwrap() {}
-    let Reply::Refused(gone) = from_image::answer(&image, &Request::GetJob { id: id(1) }) else {
+    let Reply::Refused(gone) = from_image::answer(&image, &Request::get_job(id(1))) else {
         panic!("its segment was not released")
     };
     assert_eq!(gone.code, Code::FailedPrecondition);

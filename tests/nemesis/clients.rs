@@ -296,7 +296,7 @@ pub async fn pinned_reader(load: Arc<Load>, number: u64, addr: String) {
         let Some(id) = load.any_new(&mut rng) else { continue };
         let options = CallOptions::timeout(PINNED_READ_TIMEOUT).node(addr.as_str());
         let call_us = load.record.now_us();
-        let seen = match client.call(Request::GetJob { id }, options).await {
+        let seen = match client.call(Request::get_job(id), options).await {
             Ok(Reply::Job(view)) => Some(seen(&view)),
             Err(Error::Refused { refusal, .. }) if refusal.code == Code::NotFound => None,
             Ok(_) | Err(_) => continue,

@@ -13,6 +13,7 @@ use raftq::sim::history::job_model::Op;
 use raftq::types::{Index, JobId, NodeId};
 use raftq::wire::members::MemberChange;
 use raftq::wire::message::{ClusterStatus, Filter, Reply, Request};
+use raftq::wire::reads::{Findings, Viewpoint};
 
 use crate::cluster::Cluster;
 use crate::record::{Record, seen};
@@ -62,9 +63,9 @@ impl Inspector {
 
     /// Returns the cluster as its leader sees it, if there is one.
     pub async fn status(&self) -> Option<ClusterStatus> {
-        let request = Request::GetClusterStatus { local: false };
+        let request = Request::GetClusterStatus(Viewpoint::Leader, Findings::Omit);
         let options = CallOptions::timeout(Duration::from_secs(1));
-        let Ok(Reply::ClusterStatus(status)) = self.client.call(request, options).await else {
+        let Ok(Reply::ClusterStatus(status, _)) = self.client.call(request, options).await else {
             return None;
         };
         status.from_leader.then_some(*status)

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use async_std::task;
 use raftq::client::client::{CallOptions, Client};
 use raftq::wire::message::{ClusterStatus, Reply, Request};
+use raftq::wire::reads::{Findings, Viewpoint};
 
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(150);
@@ -82,8 +83,10 @@ impl Watch {
         let Ok(client) = builder.connect_timeout(STATUS_TIMEOUT).build() else { return };
         while !self.over.load(Ordering::SeqCst) {
             let options = CallOptions::timeout(STATUS_TIMEOUT).node(addr.as_str());
-            let asked = client.call(Request::GetClusterStatus { local: true }, options).await;
-            if let Ok(Reply::ClusterStatus(status)) = asked {
+            let asked = client
+                .call(Request::GetClusterStatus(Viewpoint::Local, Findings::Omit), options)
+                .await;
+            if let Ok(Reply::ClusterStatus(status, _)) = asked {
                 self.record_status(node, &status);
             }
             task::sleep(PAUSE).await;

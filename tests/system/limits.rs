@@ -465,7 +465,7 @@ fn command_gets_128_env_variables_and_clients_see_all_of_them() {
     let id = id.parse().unwrap();
     let mut client = Client::connect(cluster.addr(1).parse().unwrap());
     let list = Request::ListJobs(Box::new(Filter { limit: 1, ..Filter::default() }));
-    for request in [Request::GetJob { id }, Request::WaitJobs { ids: vec![id], wait_ms: 0 }, list] {
+    for request in [Request::get_job(id), Request::WaitJobs { ids: vec![id], wait_ms: 0 }, list] {
         let job = match ask(&mut client, &request) {
             Reply::Job(job) => *job,
             Reply::Waited(mut jobs) => jobs.remove(0).unwrap(),

@@ -40,6 +40,7 @@ use crate::jobs::job::{JobView, Status};
 use crate::phrases::WRONG_STATUS;
 use crate::types::{GroupName, JobId, Millis, QueueName};
 use crate::wire::message::{Code, Filter, LIST_JOBS_MAX, Refusal};
+use crate::wire::reads::Detail;
 
 /// Maximum characters of an error in a list. `dead show` prints all of it.
 const ERROR_CHARS_MAX: usize = 64;
@@ -346,18 +347,17 @@ pub fn run(args: &DeadArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
         DeadVerb::List(args) => list_dead_jobs(args, session, out),
         DeadVerb::Show(args) => {
-            let record = ReadArgs::default().fetch_record(
+            let job = &ReadArgs::default().fetch_job(
                 job_ids::resolve_for_read(&args.id, session)?,
-                true,
+                Detail::Checkpoints,
                 session,
             )?;
-            let job = &record.job;
             if job.status != Status::Failed {
                 let failure = not_dead_error(job, session);
                 let message = format!("job {}: {}", job.id, failure.message);
                 return Err(Failure { message, ..failure });
             }
-            show::print_record(&record, "now", session, out)
+            show::print_job(job, "now", session, out)
         }
         DeadVerb::Retry(args) if args.all && args.options.array_limit.is_some() => {
             Err(Failure::usage("--array-limit needs the id of an array instead of --all"))
@@ -417,12 +417,12 @@ fn list_dead_jobs(args: &DeadListArgs, session: &Session, out: &mut Out) -> Outc
     loop {
         let filter = Filter {
             newest: args.newest,
+            owner: owner.clone(),
             previews: true,
             group: args.group.clone(),
             ..failed_jobs_filter(args.queue.as_ref(), after, left)
         };
-        let (jobs, more) =
-            owner_filter::fetch_first_nonempty_page(owner.as_ref(), filter, session)?;
+        let (jobs, more) = session.list(filter)?;
         if session.json() {
             jobs.iter().try_for_each(|job| out.json(&JobShape::from(job)))?;
         } else {
@@ -742,9 +742,10 @@ fn list_all_dead(
     loop {
         let filter = Filter {
             group: args.group.clone(),
+            owner: owner.cloned(),
             ..failed_jobs_filter(args.queue.as_ref(), after, u64::MAX)
         };
-        let page = owner_filter::fetch_page(owner, filter, ReadArgs::default(), session)?;
+        let page = ReadArgs::default().page(filter, session)?;
         after = page.next;
         let failed = |job: JobView| FailedJob {
             finished_ms: job.finished_ms,

@@ -17,6 +17,7 @@ use crate::jobs::job::{JobView, PAST_MAX, Status};
 use crate::jobs::output_layout::{Layout, Stream};
 use crate::phrases::UNSTARTED;
 use crate::types::{Fence, JobId};
+use crate::wire::reads::Detail;
 use crate::worker::emptied_files::has_stdout_emptied_notice;
 
 /// While there is no output, the time between reads grows from the first of these values to the
@@ -129,8 +130,8 @@ impl<'a> OutputStreamer<'a> {
         {
             return;
         }
-        let record = ReadArgs::default().fetch_record(self.id, false, self.session);
-        if let Some(wait) = record.ok().and_then(|record| record.wait) {
+        let read = ReadArgs::default().fetch_job(self.id, Detail::Record, self.session);
+        if let Some(wait) = read.ok().and_then(|job| job.record?.wait) {
             narrate(&format!("raftq: job {} {}", self.id, describe_wait(&wait)));
         }
     }
@@ -226,17 +227,19 @@ impl<'a> OutputStreamer<'a> {
             true => self.printed.has_emptied_notice.then_some("its --stdout file was emptied"),
             false => self.has_missed_output.then_some("an earlier attempt's output may be missing"),
         }?;
-        let Ok(record) = ReadArgs::default().fetch_record(self.id, true, self.session) else {
+        let Ok(job) = ReadArgs::default().fetch_job(self.id, Detail::Checkpoints, self.session)
+        else {
             return Some(fault);
         };
         // A step prints its saved output again. With `--stream`, it has saved none.
         let is_printed_again =
             |it: &Checkpoint| it.kind == CheckpointKind::Step && !it.value.is_empty();
-        if record.checkpoints.iter().all(is_printed_again) {
+        if job.record().checkpoints.iter().all(is_printed_again) {
             return None;
         }
         // A command that has been silent has probably lost nothing.
-        let has_cursor = record.checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor);
+        let has_cursor =
+            job.record().checkpoints.iter().any(|it| it.kind == CheckpointKind::Cursor);
         if self.has_earlier_output || has_file && has_cursor {
             return Some(fault);
         }

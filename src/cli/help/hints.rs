@@ -29,9 +29,6 @@ fn tip_for_rejected_word(kind: ErrorKind, command: &Command, word: &str) -> Opti
     let has = |flag| command.get_arguments().any(|it| it.get_long() == Some(flag));
     let is_unknown = matches!(kind, ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument);
     Some(match (command.get_name(), word) {
-        ("list", "retrying") if has("status") => {
-            "a job that waits for a retry is pending: --status pending"
-        }
         _ if !is_unknown => return None,
         ("raftq", "retry") => "to run a failed job again: raftq dead retry ID",
         ("raftq", "kill") => "to stop a pending or running job: raftq cancel ID",

@@ -4,7 +4,7 @@ use crate::cli::jobs::{self, ASKED_AT_ONCE_MAX, CancelArgs, print_status_changes
 use crate::cli::support::exit::{Effect, Exit, Failure, Outcome, narrate};
 use crate::cli::support::job_ids::{self, LookupPurpose};
 use crate::cli::support::output::Out;
-use crate::cli::support::owner_filter::{self, owner_of};
+use crate::cli::support::owner_filter::owner_of;
 use crate::cli::support::read_options::ReadArgs;
 use crate::cli::support::session::{Session, convert_item_result};
 use crate::format::display::format_job_count;
@@ -79,8 +79,9 @@ fn fetch_unfinished_ids_in(
     let limit = u32::try_from(LIST_JOBS_MAX).unwrap_or(u32::MAX);
     let (mut ids, mut after) = (Vec::new(), None);
     loop {
-        let filter = Filter { queue: queue.cloned(), after, limit, ..Filter::default() };
-        let page = owner_filter::fetch_page(Some(owner), filter, ReadArgs::default(), session)?;
+        let (queue, owner) = (queue.cloned(), Some(owner.clone()));
+        let filter = Filter { queue, owner, after, limit, ..Filter::default() };
+        let page = ReadArgs::default().page(filter, session)?;
         ids.extend(page.jobs.iter().filter(|job| !job.status.is_final()).map(|job| job.id));
         // Unlike the last job's id, this cursor stays valid if that job is purged.
         after = page.next;

@@ -15,7 +15,7 @@ use crate::cli::support::job_ids::LookupPurpose;
 pub use crate::cli::support::job_output::describe_end;
 use crate::cli::support::list_style::ListStyle;
 use crate::cli::support::output::{Column, Out, Table};
-use crate::cli::support::owner_filter::{self, OwnerFilter, owner_of};
+use crate::cli::support::owner_filter::{OwnerFilter, owner_of};
 use crate::cli::support::read_options::{ReadArgs, Seen};
 use crate::cli::support::result_collector::Collector;
 use crate::cli::support::session::Session;
@@ -25,14 +25,13 @@ use crate::format::json::{ChangedShape, FailedShape, JobShape};
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::timeline;
 use crate::format::{times, values};
-use crate::jobs::job::record::JobRecord;
-use crate::jobs::job::signals::Signal;
-use crate::jobs::job::waiting::{WaitFilter, WaitKind, parse_list_status};
+use crate::jobs::filter::State;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::terminal::readable;
 use crate::jobs::text_search;
 use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
 use crate::wire::message::{Filter, LIST_JOBS_MAX};
+use crate::wire::reads::Detail;
 
 /// Maximum number of jobs that `dead` reads in one request.
 pub const ASKED_AT_ONCE_MAX: usize = 128;
@@ -65,9 +64,11 @@ pub struct ListArgs {
     signal: Option<String>,
 
     /// Only jobs with this status: pending, running, completed, failed or cancelled. Of the pending
-    /// jobs, waiting selects those that wait for a signal, and sleeping those in a sleep.
-    #[arg(long, value_name = "STATUS", value_parser = parse_list_status)]
-    status: Option<(Status, Option<WaitKind>)>,
+    /// jobs, waiting selects those that wait for a signal, and sleeping those in a sleep. The
+    /// others are ready, scheduled (for a start time), retrying (in a backoff) or blocked (by other
+    /// jobs).
+    #[arg(long, value_name = "STATUS", value_parser = str::parse::<State>)]
+    status: Option<State>,
 
     /// Only jobs of this queue.
     #[arg(long, value_name = "Q")]
@@ -144,8 +145,8 @@ pub struct ListArgs {
 
 impl ListArgs {
     /// Returns whether the jobs are selected by their waits.
-    pub(super) fn selects_waits(&self) -> bool {
-        self.signal.is_some() || matches!(self.status, Some((_, Some(_))))
+    fn selects_waits(&self) -> bool {
+        self.signal.is_some() || self.status.and_then(State::wait_kind).is_some()
     }
 }
 
@@ -186,18 +187,19 @@ pub struct CancelArgs {
 
 pub fn get(args: &GetArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
-    let record = args.reads.fetch_record(id, session.json(), session)?;
+    let detail = if session.json() { Detail::Checkpoints } else { Detail::Record };
+    let job = &args.reads.fetch_job(id, detail, session)?;
     if session.json() {
-        out.json(&JobShape::with_signal_values(&record))?;
+        out.json(&JobShape::with_signal_values(job))?;
     } else {
         print_job_details(
-            &record,
-            show::option_and_usage_fields(&record, session),
+            job,
+            show::option_and_usage_fields(job, session),
             args.reads.when(),
             out,
         )?;
         out.flush()?;
-        arrays::advice::print_elements_hint(&record.job, session);
+        arrays::advice::print_elements_hint(job, session);
     }
     out.flush().map(|()| Exit::Ok)
 }
@@ -227,25 +229,23 @@ pub(super) fn needs_owner_column(jobs: &[JobView]) -> bool {
     ListStyle::for_stdout() != ListStyle::Program && jobs.iter().any(|job| owner_of(job).is_some())
 }
 
-/// `waits` has the wait of each job, if the jobs were selected by their waits.
-pub(super) fn job_table(jobs: &[JobView], waits: Option<&[Signal]>, with_owner: bool) -> Table {
-    let mut table = Table::new(&job_table_columns(with_owner, waits.is_some()));
-    let (reader, mut waits) = (ListStyle::for_stdout(), waits.into_iter().flatten());
-    jobs.iter().for_each(|job| table.row(job_row(job, waits.next(), reader, with_owner)));
+pub(super) fn job_table(args: &ListArgs, jobs: &[JobView], with_owner: bool) -> Table {
+    let mut table = Table::new(&job_table_columns(with_owner, args.selects_waits()));
+    let reader = ListStyle::for_stdout();
+    jobs.iter().for_each(|job| table.row(job_row(job, reader, with_owner)));
     table
 }
 
 pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
     let mut header_has_owner = None;
-    let next = pages_with_waits(args, args.limit, session, |jobs, waits| {
+    let next = for_each_page(args, args.limit, session, |jobs| {
         if session.json() {
-            let mut waits = waits.iter();
-            jobs.iter().try_for_each(|job| out.json(&JobShape::listed(job, waits.next())))?;
+            jobs.iter()
+                .try_for_each(|job| out.json(&JobShape::listed(job, job.record().wait.as_ref())))?;
         } else {
             let with_owner = header_has_owner == Some(true) || needs_owner_column(jobs);
             let needs_header = header_has_owner.replace(with_owner) != Some(with_owner);
-            job_table(jobs, args.selects_waits().then_some(waits), with_owner)
-                .write(out, needs_header)?;
+            job_table(args, jobs, with_owner).write(out, needs_header)?;
         }
         out.flush()
     })?;
@@ -257,15 +257,14 @@ pub fn list(args: &ListArgs, session: &Session, out: &mut Out) -> Outcome {
 }
 
 /// Fetches up to `limit` jobs and passes each page to `each`. Only the first page may be empty.
-/// Returns the cursor if more jobs may follow. `each` also gets the wait of each job, if the jobs
-/// are selected by their waits.
-pub(super) fn pages_with_waits(
+/// Returns the cursor if more jobs may follow.
+pub(super) fn for_each_page(
     args: &ListArgs,
     limit: u64,
     session: &Session,
-    mut each: impl FnMut(&[JobView], &[Signal]) -> Result<(), Failure>,
+    mut each: impl FnMut(&[JobView]) -> Result<(), Failure>,
 ) -> Result<Option<JobId>, Failure> {
-    let wait = WaitFilter::new(args.status, args.signal.clone()).map_err(Failure::usage)?;
+    let selected = Filter::selecting(args.status, args.signal.clone()).map_err(Failure::usage)?;
     let page_max = u64::try_from(LIST_JOBS_MAX).unwrap_or(u64::MAX);
     let (mut after, mut left) = (args.after, limit);
     let mut is_first = true;
@@ -279,7 +278,7 @@ pub(super) fn pages_with_waits(
     let mut seen = Seen::default();
     let next = loop {
         let filter = Filter {
-            status: args.status.map(|(status, _)| status),
+            owner: owner.clone(),
             queue: args.queue.clone(),
             worker: args.worker.clone(),
             after,
@@ -292,24 +291,19 @@ pub(super) fn pages_with_waits(
             text: args.text.clone(),
             since_ms: args.since,
             until_ms: args.until,
-            id_part: None,
             newest: args.newest,
             previews: true,
+            ..selected.clone()
         };
-        let (page, waits) = match wait.clone() {
-            Some(wait) => waiting::fetch_page(wait, owner.clone(), filter, args.reads, session)?,
-            None => {
-                (owner_filter::fetch_page(owner.as_ref(), filter, args.reads, session)?, Vec::new())
-            }
-        };
+        let page = args.reads.page(filter, session)?;
         seen.note(page.index);
         if is_first || !page.jobs.is_empty() {
-            each(&page.jobs, &waits)?;
+            each(&page.jobs)?;
         }
         is_first = false;
         left = left.saturating_sub(u64::try_from(page.jobs.len()).unwrap_or(u64::MAX));
         // Stop if the cursor does not advance. Cursors in the order of submission are opaque.
-        let is_by_id = batch.is_none() && wait.is_none() && !args.newest;
+        let is_by_id = batch.is_none() && selected.wait.is_none() && !args.newest;
         let leads_on = page.next.filter(|next| {
             after.is_none_or(|after| if is_by_id { *next > after } else { *next != after })
         });
@@ -326,12 +320,7 @@ fn parse_search_text(text: &str) -> Result<String, String> {
     text_search::fault(text).map_or_else(|| Ok(text.to_owned()), Err)
 }
 
-fn job_row(
-    job: &JobView,
-    wait: Option<&Signal>,
-    reader: ListStyle,
-    with_owner: bool,
-) -> Vec<String> {
+fn job_row(job: &JobView, reader: ListStyle, with_owner: bool) -> Vec<String> {
     let mut cells = vec![
         job.id.to_string(),
         job.queue.to_string(),
@@ -343,7 +332,7 @@ fn job_row(
         reader.format_time(job.created_ms),
     ];
     cells.extend(with_owner.then(|| or_nothing(owner_of(job))));
-    if let Some(wait) = wait {
+    if let Some(wait) = &job.record().wait {
         cells.extend([or_nothing(wait.until_ms.map(moment)), wait.name.clone()]);
     }
     cells.push(reader.format_job(job));
@@ -557,12 +546,11 @@ pub(super) fn report_failure_per_job(
 
 /// Prints the job as of `when`: one line per field, then its output.
 fn print_job_details(
-    record: &JobRecord,
+    job: &JobView,
     options: Vec<(&'static str, String)>,
     when: &str,
     out: &mut Out,
 ) -> Result<(), Failure> {
-    let job = &record.job;
     let (error, note) = timeline::error_and_note(job);
     let fields = [
         ("id", job.id.to_string()),
@@ -584,7 +572,7 @@ fn print_job_details(
     show::print_fields(fields.into_iter().chain(options), out)?;
     if !job.past.is_empty() {
         out.line("what happened:")?;
-        for (at, what) in show::timeline_rows(record, when) {
+        for (at, what) in show::timeline_rows(job, when) {
             out.line(&format!("  {at:<24}  {}", plain(&what)))?;
         }
     }

@@ -1,40 +1,21 @@
-//! Selects the jobs that are in a wait, and tells the user which signal a job needs.
+//! Tells the user which signal a job needs.
 
 use std::io::{IsTerminal, stderr};
 use std::sync::mpsc::{RecvTimeoutError, SyncSender, sync_channel};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use crate::cli::support::exit::{Failure, narrate};
-use crate::cli::support::read_options::{ReadArgs, unexpected_reply_error};
+use crate::cli::support::exit::narrate;
 use crate::cli::support::session::Session;
 use crate::client::client::CallOptions;
-use crate::client::reads::Page;
-use crate::jobs::job::signals::Signal;
-use crate::jobs::job::waiting::WaitFilter;
 use crate::jobs::reason::JobReason;
-use crate::types::{GroupName, JobId};
-use crate::wire::message::{Filter, Reply, Request};
+use crate::types::JobId;
+use crate::wire::message::{Reply, Request};
 
 /// The time limit of a request that only adds a notice.
 const NOTICE_TIMEOUT: Duration = Duration::from_secs(1);
 
 const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Returns a page of jobs, and the wait of each.
-pub(in crate::cli) fn fetch_page(
-    wait: WaitFilter,
-    owner: Option<GroupName>,
-    filter: Filter,
-    reads: ReadArgs,
-    session: &Session,
-) -> Result<(Page, Vec<Signal>), Failure> {
-    let request = Request::ListWaitingJobs { wait, owner, filter: Box::new(filter) };
-    let (reply, index) = session.read(request, reads.consistency())?;
-    let Reply::WaitingJobs(page) = reply else { return Err(unexpected_reply_error(&reply)) };
-    let (jobs, waits) = page.jobs.into_iter().map(|it| (it.job, it.wait)).unzip();
-    Ok((Page { jobs, next: page.after, index }, waits))
-}
 
 /// Returns the signal that a job waits for, and a sentence about it. Any failure gives `None`.
 pub(in crate::cli) fn awaited_signal(id: JobId, session: &Session) -> Option<(String, String)> {

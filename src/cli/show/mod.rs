@@ -30,7 +30,7 @@ use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, Members};
 use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Progress;
-use crate::jobs::job::record::{JobRecord, RunningLease};
+use crate::jobs::job::record::RunningLease;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{Body, JobView, Status};
 use crate::jobs::options::{Options, PRIORITY_DEFAULT, Shown, UniqueUntil};
@@ -38,6 +38,7 @@ use crate::jobs::reason::roughly;
 use crate::jobs::resources::{JobUsage, format_bytes};
 use crate::phrases;
 use crate::types::{Fence, Millis, WorkerId};
+use crate::wire::reads::Detail;
 use crate::worker::emptied_files;
 
 /// Maximum time spent reading the logs of a job's attempts from their workers.
@@ -77,21 +78,21 @@ pub struct ShowArgs {
 
 pub fn run(args: &ShowArgs, session: &Session, out: &mut Out) -> Outcome {
     let id = job_ids::resolve_one(&args.id, LookupPurpose::Read(args.reads), session)?;
-    print_record(&args.reads.fetch_record(id, true, session)?, args.reads.when(), session, out)
+    print_job(
+        &args.reads.fetch_job(id, Detail::Checkpoints, session)?,
+        args.reads.when(),
+        session,
+        out,
+    )
 }
 
 /// Prints a job. `when` is "now" or "then" (see [`ReadArgs::when`]).
-pub(crate) fn print_record(
-    record: &JobRecord,
-    when: &str,
-    session: &Session,
-    out: &mut Out,
-) -> Outcome {
+pub(crate) fn print_job(job: &JobView, when: &str, session: &Session, out: &mut Out) -> Outcome {
     if session.json() {
-        out.json(&JobShape::with_signal_values(record))?;
+        out.json(&JobShape::with_signal_values(job))?;
         return out.flush().map(|()| Exit::Ok);
     }
-    let job = &record.job;
+    let record = job.record();
     let fields = [
         ("id", job.id.to_string()),
         ("queue", job.queue.to_string()),
@@ -99,12 +100,12 @@ pub(crate) fn print_record(
         ("progress", progress_in_words(job)),
         ("job", describe_body(job)),
     ];
-    print_fields(fields.into_iter().chain(option_and_usage_fields(record, session)), out)?;
+    print_fields(fields.into_iter().chain(option_and_usage_fields(job, session)), out)?;
     out.line("")?;
-    for (at, what) in timeline_rows(record, when) {
+    for (at, what) in timeline_rows(job, when) {
         out.line(&format!("{at:<24}  {}", plain(&what)))?;
     }
-    for (attempt, notice) in emptied_output_file_notices(record, session) {
+    for (attempt, notice) in emptied_output_file_notices(job, session) {
         out.line(&format!("{:<24}  attempt {attempt}: {}", "warning", plain(&notice)))?;
     }
     checkpoints::print_checkpoints(&record.checkpoints, out)?;
@@ -120,8 +121,8 @@ pub(crate) fn print_record(
 }
 
 /// Returns what the logs say about output files that were emptied by attempts that resumed.
-fn emptied_output_file_notices(record: &JobRecord, session: &Session) -> Vec<(u32, String)> {
-    let job = &record.job;
+fn emptied_output_file_notices(job: &JobView, session: &Session) -> Vec<(u32, String)> {
+    let record = job.record();
     let setup = job.options.as_ref().and_then(|options| options.setup.as_ref());
     let has_file = setup.is_some_and(|it| it.stdout_path.is_some() || it.stderr_path.is_some());
     if !has_file || record.checkpoints.is_empty() || job.past.is_empty() {
@@ -306,11 +307,12 @@ pub fn options_in_words(job: &JobView) -> Vec<(&'static str, String)> {
 
 /// Returns a job's options, lease and usage, as names and values.
 pub(super) fn option_and_usage_fields(
-    record: &JobRecord,
+    job: &JobView,
     session: &Session,
 ) -> Vec<(&'static str, String)> {
-    let mut fields = option_and_lease_fields(&record.job, record.lease, session);
-    fields.extend(usage_fields(&record.job, record.usage.as_ref(), session));
+    let record = job.record();
+    let mut fields = option_and_lease_fields(job, record.lease, session);
+    fields.extend(usage_fields(job, record.usage.as_ref(), session));
     fields.extend(
         record
             .wait
@@ -331,7 +333,7 @@ pub(super) fn option_and_usage_fields(
         ("on retry", format!("it waits again in '{name}', with the full timeout{advice}"))
     }));
     if record.stale_inputs {
-        let work = match record.job.status == Status::Completed {
+        let work = match job.status == Status::Completed {
             true => "its result may be out of date",
             false => "it cannot resume from its steps, and a retry needs --restart",
         };
@@ -444,9 +446,9 @@ fn is_waiting_for_other_jobs(job: &JobView) -> bool {
 }
 
 /// Like [`in_words`], but ends with the job's open wait, if it has one.
-pub(super) fn timeline_rows(record: &JobRecord, when: &str) -> Vec<(String, String)> {
-    let mut lines = in_words(&view_without_cancelled_wait(record), when);
-    if let Some((wait, (_, last))) = record.wait.as_ref().zip(lines.last_mut()) {
+pub(super) fn timeline_rows(job: &JobView, when: &str) -> Vec<(String, String)> {
+    let mut lines = in_words(&view_without_cancelled_wait(job), when);
+    if let Some((wait, (_, last))) = job.record().wait.as_ref().zip(lines.last_mut()) {
         *last = describe_wait(wait);
     }
     lines

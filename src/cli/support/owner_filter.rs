@@ -1,15 +1,12 @@
-//! The flags `--mine` and `--owner`, and lists of one owner's jobs.
+//! The flags `--mine` and `--owner`.
 
 use clap::Args;
 
-use crate::cli::support::exit::{Effect, Failure, narrate};
-use crate::cli::support::read_options::ReadArgs;
+use crate::cli::support::exit::{Failure, narrate};
 use crate::cli::support::session::Session;
-use crate::client::reads::Page;
 use crate::format::display::{format_skipped_jobs, quote};
 use crate::jobs::job::JobView;
 use crate::types::GroupName;
-use crate::wire::message::{Filter, Request};
 
 /// Selects jobs by their owner.
 #[derive(Clone, Debug, Default, Args)]
@@ -50,35 +47,6 @@ impl OwnerFilter {
 
 pub(in crate::cli) fn owner_of(job: &JobView) -> Option<&GroupName> {
     job.options.as_ref()?.owner()
-}
-
-/// Like [`ReadArgs::page`], optionally for one owner.
-pub(in crate::cli) fn fetch_page(
-    owner: Option<&GroupName>,
-    filter: Filter,
-    reads: ReadArgs,
-    session: &Session,
-) -> Result<Page, Failure> {
-    let Some(owner) = owner else { return reads.page(filter, session) };
-    let request = Request::ListOwnedJobs { owner: owner.clone(), filter: Box::new(filter) };
-    let (reply, index) = session.read(request, reads.consistency())?;
-    let page = session.told(Page::of(reply), Effect::Reads)?;
-    Ok(Page { index, ..page })
-}
-
-/// Like [`Session::list`], optionally for one owner.
-pub(in crate::cli) fn fetch_first_nonempty_page(
-    owner: Option<&GroupName>,
-    mut filter: Filter,
-    session: &Session,
-) -> Result<(Vec<JobView>, bool), Failure> {
-    loop {
-        let page = fetch_page(owner, filter.clone(), ReadArgs::default(), session)?;
-        if !page.jobs.is_empty() || page.next.is_none() {
-            return Ok((page.jobs, page.next.is_some()));
-        }
-        filter.after = page.next;
-    }
 }
 
 /// Says that a bulk change has left out other people's jobs, if it has.

@@ -7,13 +7,13 @@ use crate::cli::support::session::Session;
 use crate::client::reads::Page;
 use crate::format::values;
 use crate::jobs::groups::{GroupException, GroupRules, QueueGroups};
-use crate::jobs::job::record::JobRecord;
+use crate::jobs::job::JobView;
 use crate::jobs::reason::DetailedExplanation;
 use crate::types::{Index, JobId, QueueName};
 use crate::wire::message::{
     Filter, LIST_QUEUES_MAX, QueueFilter, QueueView, Reply, Request, WorkerView,
 };
-use crate::wire::reads::Consistency;
+use crate::wire::reads::{Consistency, Detail};
 
 /// Options of every read-only subcommand.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Args)]
@@ -96,15 +96,14 @@ impl ReadArgs {
         Ok(reply)
     }
 
-    /// Fetches a job with its lease and usage, and with its `checkpoints` if they will be shown.
-    pub(in crate::cli) fn fetch_record(
+    pub(in crate::cli) fn fetch_job(
         &self,
         id: JobId,
-        checkpoints: bool,
+        detail: Detail,
         session: &Session,
-    ) -> Result<JobRecord, Failure> {
-        let reply = self.send_read(Request::GetJobRecord { id, checkpoints }, session)?;
-        if let Reply::JobRecord(it) = reply { Ok(*it) } else { Err(unexpected_reply_error(&reply)) }
+    ) -> Result<JobView, Failure> {
+        let reply = self.send_read(Request::GetJob { id, detail }, session)?;
+        if let Reply::Job(it) = reply { Ok(*it) } else { Err(unexpected_reply_error(&reply)) }
     }
 
     pub(crate) fn fetch_explanation(

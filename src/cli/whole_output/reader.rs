@@ -10,6 +10,7 @@ use crate::client::client::CallOptions;
 use crate::jobs::output_layout::Layout;
 use crate::types::{Fence, JobId};
 use crate::wire::message::{Reply, Request};
+use crate::wire::output::Asker;
 use crate::wire::output::full::FullOutput;
 
 /// A position in an attempt's output.
@@ -67,7 +68,7 @@ impl OutputCursor {
     ) -> Result<Chunk, Failure> {
         let Self { id, fence, offset } = self;
         let request =
-            Request::ReadFullOutput { id, fence: Some(fence), from: offset, relayed: false };
+            Request::ReadFullOutput { id, fence: Some(fence), from: offset, asker: Asker::Client };
         let options = CallOptions::timeout(limit);
         let reply = session.told(session.client().call(request, options), Effect::Reads)?;
         let Reply::FullOutput(output) = reply else {

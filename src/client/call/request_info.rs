@@ -4,6 +4,7 @@ use crate::client::error::format_job_ids;
 use crate::jobs::job::NewJob;
 use crate::wire::calls::AnsweredBy;
 use crate::wire::message::{Refusal, Reply, Request, Submitted, WAIT_MS_MAX};
+use crate::wire::reads::Detail;
 
 pub(crate) fn needs_leader(request: &Request) -> bool {
     request.answered_by() == AnsweredBy::Leader
@@ -26,10 +27,9 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
         (Request::SubmitJob(job), Reply::Submitted(submitted)) => {
             submit_reply_matches_job(job, submitted)
         }
-        (Request::GetJob { id }, Reply::Job(job)) => *id == job.id,
-        (Request::GetJobRecord { id, .. }, Reply::JobRecord(record)) => *id == record.job.id,
-        (Request::GetJob { .. }, Reply::JobRecord(_))
-        | (Request::GetJobRecord { .. }, Reply::Job(_)) => false,
+        (Request::GetJob { id, detail }, Reply::Job(job)) => {
+            *id == job.id && job.record.is_none() == (*detail == Detail::Job)
+        }
         (Request::WhyJob { id }, Reply::Explained(it)) => *id == it.id,
         (Request::SubmitBatch(jobs), Reply::SubmittedBatch(results)) => {
             jobs.len() == results.len()

@@ -289,7 +289,9 @@ pub(crate) fn exit_code_error(code: i32, setup: &Setup) -> Option<String> {
 }
 
 /// A job's definition and state.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+///
+/// Releases add fields, so end a literal with `..Default::default()`, and a pattern with `..`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct JobView {
     /// The job's id.
     pub id: JobId,
@@ -347,6 +349,10 @@ pub struct JobView {
     pub preview: Option<String>,
     /// The command or payload. Omitted from lists.
     pub body: Option<Body>,
+    /// Set only if the read asked for it. It is boxed, because lists and waits copy many views.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub record: Option<Box<record::Record>>,
 }
 
 impl JobView {

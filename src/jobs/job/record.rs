@@ -1,4 +1,4 @@
-//! All that a node knows about one job, read from one state.
+//! The part of a job's view that only a read of one job can ask for.
 
 use serde::{Deserialize, Serialize};
 
@@ -11,49 +11,52 @@ use crate::jobs::lease::LEASE_MS_MIN;
 #[cfg(feature = "server")]
 use crate::jobs::reason::JobReason;
 use crate::jobs::resources::JobUsage;
+use crate::msgpack::unpack::list;
 use crate::types::{JobId, Millis};
 
-/// A job with its lease, usage and checkpoints. A new fact about a job belongs here, because
-/// [`JobView`] cannot gain fields.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct JobRecord {
-    pub(crate) job: JobView,
+/// The facts about a job that are too large or too costly for lists and waits.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Record {
     /// Set while the job is running.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) lease: Option<RunningLease>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) usage: Option<JobUsage>,
     /// In the order of their first saves.
+    #[serde(deserialize_with = "list")]
     pub(crate) checkpoints: Vec<Checkpoint>,
     /// Oldest first, and read together with the checkpoints.
+    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) failures: Vec<SavedFailure>,
     /// An input has run again since the job produced its result or checkpoints.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub(crate) stale_inputs: bool,
     /// Read together with the checkpoints.
+    #[serde(deserialize_with = "list", skip_serializing_if = "Vec::is_empty")]
     pub(crate) signals: Vec<Signal>,
     /// The wait or sleep that holds the job.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) wait: Option<Signal>,
     /// The name of the wait that a plain retry starts again.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) retry_reopens: Option<String>,
     /// The stored job that has called this one, or its array.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) parent: Option<JobId>,
 }
 
-#[cfg(feature = "server")]
-impl JobRecord {
-    /// Creates a record that has only the job's view.
-    #[must_use]
-    pub fn from_view(job: JobView) -> Self {
-        Self {
-            job,
-            lease: None,
-            usage: None,
-            checkpoints: Vec::new(),
-            failures: Vec::new(),
-            stale_inputs: false,
-            signals: Vec::new(),
-            wait: None,
-            retry_reopens: None,
-            parent: None,
-        }
+impl JobView {
+    /// Returns the record, which is empty if the read did not ask for it.
+    #[cfg(feature = "server")]
+    pub(crate) fn record(&self) -> &Record {
+        static EMPTY: std::sync::LazyLock<Record> = std::sync::LazyLock::new(Record::default);
+        self.record.as_deref().unwrap_or(&EMPTY)
+    }
+
+    /// Adds the wait that holds a listed job.
+    pub(crate) fn with_wait(self, wait: Signal) -> Self {
+        Self { record: Some(Box::new(Record { wait: Some(wait), ..Record::default() })), ..self }
     }
 }
 

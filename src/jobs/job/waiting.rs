@@ -3,8 +3,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::job::JobView;
-#[cfg(feature = "server")]
-use crate::jobs::job::Status;
 use crate::jobs::job::signals::{Signal, signal_name_error};
 use crate::msgpack::unpack::list;
 use crate::types::JobId;
@@ -27,29 +25,6 @@ impl WaitKind {
             Self::Sleep => "sleep",
         }
     }
-
-    /// Returns the word that selects these jobs in place of a status.
-    pub(crate) fn as_status(self) -> &'static str {
-        match self {
-            Self::Signal => "waiting",
-            Self::Sleep => "sleeping",
-        }
-    }
-
-    pub(crate) fn from_status(word: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|kind| kind.as_status() == word)
-    }
-}
-
-/// Parses the status of a list. `waiting` and `sleeping` are parts of `pending`.
-#[cfg(feature = "server")]
-pub(crate) fn parse_list_status(word: &str) -> Result<(Status, Option<WaitKind>), String> {
-    let kind = WaitKind::from_status(word);
-    let status = Status::ALL.into_iter().find(|status| status.as_str() == word);
-    status.or(kind.map(|_| Status::Pending)).map(|status| (status, kind)).ok_or_else(|| {
-        let known = Status::ALL.map(Status::as_str).join(", ");
-        format!("unknown status: expected one of {known}, waiting, sleeping")
-    })
 }
 
 /// Selects jobs by the wait that holds them. The default selects all that are in a wait.
@@ -64,21 +39,6 @@ pub struct WaitFilter {
 }
 
 impl WaitFilter {
-    /// Combines the result of [`parse_list_status`] with a signal. Returns `None` if neither
-    /// concerns waits.
-    #[cfg(feature = "server")]
-    pub(crate) fn new(
-        status: Option<(Status, Option<WaitKind>)>,
-        signal: Option<String>,
-    ) -> Result<Option<Self>, String> {
-        let (status, kind) = status.unwrap_or((Status::Pending, None));
-        if signal.is_some() && status != Status::Pending {
-            return Err(format!("a {} job waits for no signal: omit the status", status.as_str()));
-        }
-        let filter = Self { kind, signal };
-        filter.validation_error().map_or(Ok((filter != Self::default()).then_some(filter)), Err)
-    }
-
     pub(crate) fn validation_error(&self) -> Option<String> {
         signal_name_error(self.signal.as_ref()?)
     }

@@ -86,9 +86,7 @@ async fn run_auth_check_with_permit<T>(
 
 /// Waits until this node has applied everything that the leader has committed.
 async fn catch_up_with_leader(ctx: &Ctx) -> Result<(), Refusal> {
-    match replica_queries::reply(ctx, Request::GetJob { id: JobId::default() }, Duration::ZERO)
-        .await
-    {
+    match replica_queries::reply(ctx, Request::get_job(JobId::default()), Duration::ZERO).await {
         Err(refusal) if refusal.code != Code::NotFound => Err(refusal),
         Ok(_) | Err(_) => Ok(()),
     }
@@ -115,7 +113,7 @@ async fn authenticate_job_token(ctx: &Ctx, token: &Secret) -> Result<Arc<Pass>, 
 /// Returns a job's running attempt. A local read is enough, because this node runs an attempt only
 /// after applying its assignment.
 async fn fetch_running_attempt(ctx: &Ctx, id: JobId) -> Result<(AttemptId, Box<JobView>), Refusal> {
-    let read = Box::new(Request::GetJob { id });
+    let read = Box::new(Request::get_job(id));
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     match replica_queries::reply(ctx, request, Duration::ZERO)
         .await

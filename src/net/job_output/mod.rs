@@ -14,7 +14,7 @@ use crate::net::output_relay::WAIT_MS_MAX;
 use crate::net::session::{admission, forward};
 use crate::net::shared::{Budget, Ctx, Hold};
 use crate::wire::message::{Refusal, Reply, Request};
-use crate::wire::output::{FOLLOWERS_MAX, ReadOutput};
+use crate::wire::output::{FOLLOWERS_MAX, ReadOutput, ServedBy};
 
 /// Approximate maximum size of one response. The built-in worker returns at most this many bytes
 /// per read.
@@ -53,7 +53,8 @@ pub(super) async fn read_following_redirect(
     pass: Arc<Pass>,
     asked: ReadOutput,
 ) -> Reply {
-    let request = ReadOutput { wait_ms: asked.wait_ms.min(WAIT_MS_MAX), ..asked };
+    let wait_ms = asked.wait_ms.min(WAIT_MS_MAX);
+    let request = ReadOutput { wait_ms, served_by: ServedBy::AnyNode, ..asked };
     let reply = read(Arc::clone(&ctx), pass, request.clone()).await;
     // A redirect shows that the caller may read the job.
     if let Reply::Output(output) = &reply
@@ -77,7 +78,7 @@ pub(super) async fn forward_read_to_leader(
     {
         return Reply::Refused(refusal);
     }
-    forward::forward_to_leader(&ctx, &pass, Request::ReadOutputAtLeader(asked)).await
+    forward::forward_to_leader(&ctx, &pass, Request::ReadOutput(asked)).await
 }
 
 /// Counts a response's output against `budget` until it is sent, because a client may not read.

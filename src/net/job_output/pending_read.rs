@@ -17,7 +17,7 @@ use crate::queue::query::output::OutputState;
 use crate::replica::reads::from_image::{no_payload, no_such_job};
 use crate::types::{Fence, Index, TICK_MS, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request, Watch};
-use crate::wire::output::{Output, ReadOutput, Source};
+use crate::wire::output::{Output, ReadOutput, ServedBy, Source};
 use crate::wire::rights;
 
 /// Longest pause between checks whether an assigned command has started on this node. The pause
@@ -301,7 +301,11 @@ impl<'a> PendingRead<'a> {
     /// Passes the request to the leader. This node has already checked the caller's access.
     async fn relay_to_leader(&self) -> Result<RelayOutcome, Refusal> {
         let wait_ms = u64::try_from(self.time_left().as_millis()).unwrap_or(u64::MAX);
-        let request = Request::ReadOutputAtLeader(ReadOutput { wait_ms, ..self.request });
+        let request = Request::ReadOutput(ReadOutput {
+            wait_ms,
+            served_by: ServedBy::Leader,
+            ..self.request
+        });
         #[expect(clippy::wildcard_enum_match_arm, reason = "the leader may be changing")]
         match forward::forward_to_leader(self.ctx, &Arc::new(Pass::full("")), request).await {
             Reply::Output(output) => Ok(RelayOutcome::Forwarded(*output)),

@@ -18,6 +18,7 @@ use crate::transport::expiry::{Expiry, Validity};
 use crate::types::Millis;
 use crate::wire::health::Finding;
 use crate::wire::message::{ClusterStatus, Reply, Request};
+use crate::wire::reads::{Findings, Viewpoint};
 
 /// How long a scrape waits for the Raft thread before it omits members, queues and tasks. The
 /// other metrics matter most when that thread is stuck.
@@ -69,9 +70,13 @@ pub(in crate::net) async fn render(ctx: &Ctx, scraper: Scraper) -> String {
         "How far this node's clock is ahead of a majority of the clocks; 0 within a second.",
         ctx.shared.auth.clock_skew_ms() / 1000,
     );
-    let own = replica_queries::reply(ctx, Request::GetHealth { local: true }, Duration::ZERO);
+    let own = replica_queries::reply(
+        ctx,
+        Request::GetClusterStatus(Viewpoint::Local, Findings::Include),
+        Duration::ZERO,
+    );
     let Ok(own) = timeout(QUERY_TIMEOUT, own).await else { return page.text };
-    if let Ok(Reply::Health { findings: mut found, .. }) = own {
+    if let Ok(Reply::ClusterStatus(_, Some(mut found))) = own {
         found.retain(|it| !it.is_advisory_only());
         render_findings(&found, &mut page);
     }

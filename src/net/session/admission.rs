@@ -90,6 +90,7 @@ mod tests {
     use crate::raft::message::Configuration;
     use crate::types::{Index, JobId, NodeId, QueueName, Term};
     use crate::wire::message::{Code, LeaderHint};
+    use crate::wire::reads::{Findings, Viewpoint};
 
     fn view(leads: bool, leader: Option<u64>) -> View {
         let hint = |id| LeaderHint { id: NodeId(id), addr: "h:1".into(), term: Term(3) };
@@ -139,7 +140,7 @@ mod tests {
 
     #[test]
     fn reads_are_admitted_wherever_a_leader_is_known() {
-        let read = || Request::GetJob { id: JobId::default() };
+        let read = || Request::get_job(JobId::default());
         assert_eq!(rejection_code(read(), &view(false, Some(2))), None);
         assert_eq!(rejection_code(read(), &view(true, Some(1))), None);
         assert_eq!(rejection_code(read(), &view(false, None)), Some(Code::Unavailable));
@@ -147,11 +148,17 @@ mod tests {
 
     #[test]
     fn cluster_status_needs_the_leader_unless_local() {
-        let ask = |local| Request::GetClusterStatus { local };
-        assert_eq!(rejection_code(ask(false), &view(false, Some(2))), Some(Code::NotLeader));
-        assert_eq!(rejection_code(ask(false), &view(false, None)), Some(Code::Unavailable));
-        assert_eq!(rejection_code(ask(true), &view(false, Some(2))), None);
-        assert_eq!(rejection_code(ask(true), &view(false, None)), None);
+        let ask = |of| Request::GetClusterStatus(of, Findings::Omit);
+        assert_eq!(
+            rejection_code(ask(Viewpoint::Leader), &view(false, Some(2))),
+            Some(Code::NotLeader)
+        );
+        assert_eq!(
+            rejection_code(ask(Viewpoint::Leader), &view(false, None)),
+            Some(Code::Unavailable)
+        );
+        assert_eq!(rejection_code(ask(Viewpoint::Local), &view(false, Some(2))), None);
+        assert_eq!(rejection_code(ask(Viewpoint::Local), &view(false, None)), None);
     }
 
     #[test]

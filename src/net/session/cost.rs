@@ -7,6 +7,7 @@ use crate::net::job_output;
 use crate::net::session::admission::full;
 use crate::net::shared::{Ctx, Hold};
 use crate::wire::message::{LIST_JOBS_MAX, Refusal, Request};
+use crate::wire::reads::Detail;
 
 /// Approximate memory of one job in a list.
 const LISTED_JOB_BYTES: usize = 256;
@@ -61,19 +62,14 @@ pub(super) fn submitted_job_count(request: &Request) -> u64 {
 pub(super) fn response_bytes_estimate(request: &Request) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "the others are answered with one thing")]
     let items = match request.plain() {
-        Request::ListJobs(filter)
-        | Request::ListJobsBySubmission(filter)
-        | Request::ListOwnedJobs { filter, .. }
-        | Request::ListWaitingJobs { filter, .. } => {
-            usize::try_from(filter.limit).unwrap_or(usize::MAX)
-        }
+        Request::ListJobs(filter) => usize::try_from(filter.limit).unwrap_or(usize::MAX),
         Request::WaitJobs { ids, .. } => ids.len(),
         Request::ListWorkers
         | Request::GetOwners
         | Request::ListLeases { job: None, .. }
         | Request::ListResources { .. }
         | Request::ReadCheckpoints { name: None, .. }
-        | Request::GetJobRecord { .. }
+        | Request::GetJob { detail: Detail::Record | Detail::Checkpoints, .. }
         | Request::GetWorkflow { .. }
         | Request::ListQueues(_)
         | Request::ListGroups { .. }

@@ -33,8 +33,7 @@ fn cap_long_poll_wait(request: &mut Request) {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other long poll needs the leader")]
     match request {
         Request::By { request, .. } => cap_long_poll_wait(request),
-        Request::ServeOutput { wait_ms, .. }
-        | Request::ReadOutputAtLeader(ReadOutput { wait_ms, .. }) => {
+        Request::ServeOutput { wait_ms, .. } | Request::ReadOutput(ReadOutput { wait_ms, .. }) => {
             *wait_ms = WAIT_MS_MAX.min(*wait_ms);
         }
         _ => {}

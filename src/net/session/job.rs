@@ -11,7 +11,6 @@ use crate::jobs::access::Pass;
 use crate::jobs::command_setup::hidden_values::hide_values;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::JobView;
-use crate::jobs::job::record::JobRecord;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::connection;
@@ -24,7 +23,7 @@ use crate::net::shared::Ctx;
 use crate::net::stalls::InputEpochTracker;
 use crate::types::JobId;
 use crate::wire::message::{Code, Refusal, Reply, Request};
-use crate::wire::output::{ReadOutput, Source};
+use crate::wire::output::{Asker, ReadOutput, ServedBy, Source};
 use crate::wire::reads::Consistency;
 use crate::wire::rights;
 
@@ -90,18 +89,17 @@ pub(super) async fn respond(
             let read = Request::ReadCheckpoints { id: *id, fence, name: name.clone() };
             return replica_queries::reply(ctx, read, Duration::ZERO).await;
         }
-        Request::ReadOutput(read) => return read_output(ctx, attempt, read.clone()).await,
+        Request::ReadOutput(read) if read.served_by == ServedBy::AnyNode => {
+            return read_output(ctx, attempt, read.clone()).await;
+        }
         &Request::ReadFullOutput { id, fence, from, .. } => {
             login::check_job_token_can_read(ctx, attempt, vec![id]).await?;
-            let pass = Arc::new(Pass::full(""));
-            return full_output::serve_read(Arc::clone(ctx), pass, (id, fence), from, false).await;
+            let (ctx, pass) = (Arc::clone(ctx), Arc::new(Pass::full("")));
+            return full_output::serve_read(ctx, pass, (id, fence), from, Asker::Client).await;
         }
         Request::ReadAt { consistency: Consistency::AtIndex(_), .. } | Request::By { .. } => None,
-        request => matches!(
-            request.plain(),
-            Request::GetJob { .. } | Request::GetJobRecord { .. } | Request::WaitJobs { .. }
-        )
-        .then(|| request.jobs()),
+        request => matches!(request.plain(), Request::GetJob { .. } | Request::WaitJobs { .. })
+            .then(|| request.jobs()),
     };
     login::check_job_token_can_read(ctx, attempt, ids.ok_or_else(login::job_token_scope_error)?)
         .await?;
@@ -162,15 +160,12 @@ fn redact_other_jobs(reply: &mut Reply, own: JobId) {
     let redact_job = |job: &mut JobView| {
         if job.id != own {
             (job.body, job.options, job.preview) = (None, None, None);
+            job.record = job.record.is_some().then(Box::default);
         }
     };
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other reply is requested here")]
     match reply {
         Reply::Job(job) => redact_job(job),
-        Reply::JobRecord(record) if record.job.id != own => {
-            redact_job(&mut record.job);
-            **record = JobRecord::from_view(record.job.clone());
-        }
         Reply::Waited(jobs) => jobs.iter_mut().flatten().for_each(redact_job),
         Reply::ReadAt { reply, .. } => redact_other_jobs(reply, own),
         _ => {}
@@ -191,10 +186,10 @@ mod tests {
         let job = NewJob::plain(id, QueueName::default(), Body::Payload("secret".into()));
         machine
             .apply(Index(1), &Stamped { now: Millis(1), command: Command::SubmitJob(vec![job]) });
-        let whole = machine.job_record(id).unwrap();
-        assert!(whole.usage.is_some() && whole.job.body.is_some());
-        let reduced = JobRecord::from_view(JobView { body: None, ..whole.job.clone() });
-        let reply = |record: &JobRecord| Reply::JobRecord(Box::new(record.clone()));
+        let whole = machine.view_with_record(id).unwrap();
+        assert!(whole.record().usage.is_some() && whole.body.is_some());
+        let reduced = JobView { body: None, record: Some(Box::default()), ..whole.clone() };
+        let reply = |job: &JobView| Reply::Job(Box::new(job.clone()));
         for (own, expected) in [(id, &whole), (JobId([2; 16]), &reduced)] {
             let mut shown = reply(&whole);
             redact_other_jobs(&mut shown, own);

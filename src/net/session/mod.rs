@@ -49,6 +49,7 @@ use crate::wire::forward::is_forwarded;
 use crate::wire::frame::{Frame, FrameError};
 use crate::wire::hello::Reject;
 use crate::wire::message::{Code, Refusal, Reply, Request};
+use crate::wire::output::ServedBy;
 use crate::wire::rights;
 
 /// Maximum frames read before writing responses and yielding.
@@ -512,7 +513,7 @@ impl Session {
             .with_proposal_slot(proposal);
         if !is_relayed {
             self.dispatch_request(request, reply, arrived);
-        } else if let Request::ReadOutputAtLeader(asked) = request {
+        } else if let Request::ReadOutput(asked) = request {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
             self.answer_with_output(reply, job_output::forward_read_to_leader(ctx, pass, asked));
         } else {
@@ -560,15 +561,20 @@ impl Session {
         if let Request::SubmitJob(job) = request {
             let bytes = job.memory();
             self.add_submit_to_batch(job, reply, bytes, arrived);
-        } else if let Request::ReadOutputAtLeader(asked) = request {
-            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
-            self.answer_with_output(reply, job_output::read_following_redirect(ctx, pass, asked));
         } else if let Request::ReadOutput(asked) = request {
-            let reading = job_output::read(Arc::clone(&self.ctx), Arc::clone(&self.pass), asked);
-            self.answer_with_output(reply, reading);
-        } else if let Request::ReadFullOutput { id, fence, from, relayed } = *request.plain() {
             let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
-            let reading = full_output::serve_read(ctx, pass, (id, fence), from, relayed);
+            match asked.served_by {
+                ServedBy::AnyNode => {
+                    self.answer_with_output(reply, job_output::read(ctx, pass, asked))
+                }
+                ServedBy::Leader => self.answer_with_output(
+                    reply,
+                    job_output::read_following_redirect(ctx, pass, asked),
+                ),
+            }
+        } else if let Request::ReadFullOutput { id, fence, from, asker } = *request.plain() {
+            let (ctx, pass) = (Arc::clone(&self.ctx), Arc::clone(&self.pass));
+            let reading = full_output::serve_read(ctx, pass, (id, fence), from, asker);
             tasks::spawn(async {
                 reply.answer(reading.await.unwrap_or_else(Reply::Refused).into())
             });

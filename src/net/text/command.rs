@@ -1,8 +1,7 @@
 //! Parses a line of text mode, with prefix matching and spelling suggestions.
 
 use crate::jobs::access::{Right, Secret};
-use crate::jobs::job::Status;
-use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
+use crate::jobs::filter::Filter;
 use crate::types::{Index, JobId, QueueName};
 
 /// Maximum rows in a table. A larger limit is clamped.
@@ -23,11 +22,7 @@ pub enum Command {
     Leader,
     Nodes,
     Raft,
-    Jobs {
-        queue: Option<QueueName>,
-        status: Option<Status>,
-        limit: usize,
-    },
+    Jobs(Box<Filter>),
     Job(JobId),
     Dead {
         limit: usize,
@@ -129,29 +124,21 @@ pub type Fault = String;
 
 /// Parses a non-blank line. Command names ignore case, and a unique prefix is enough.
 pub fn parse(line: &str) -> Result<Command, Fault> {
-    match parse_with_wait_filter(line)? {
-        (command, None) => Ok(command),
-        (_, Some(_)) => Err("a `Command` cannot select jobs by their wait".into()),
-    }
-}
-
-/// Like [`parse`], with the part of a `jobs` command that the released [`Command`] cannot hold.
-pub(super) fn parse_with_wait_filter(line: &str) -> Result<(Command, Option<WaitFilter>), Fault> {
     let mut words = line.split_whitespace();
     let verb = find_command(&words.next().unwrap_or_default().to_lowercase())?;
     let rest: Vec<&str> = words.collect();
     if verb != "jobs" {
-        return Ok((parse_arguments(verb, &rest)?, None));
+        return parse_arguments(verb, &rest);
     }
     let mut found =
         Arguments::parse(verb, &rest, &["queue", "status", "state", "signal", "limit"])?;
     let queue = found.take("queue").map(QueueName::new).transpose();
     let queue = queue.map_err(|error| format!("queue: {error}"))?;
     let status = found.take("status").or_else(|| found.take("state"));
-    let status = status.map(|word| parse_list_status(&word.to_lowercase())).transpose()?;
-    let wait = WaitFilter::new(status, found.take("signal").map(String::from))?;
-    let (status, limit) = (status.map(|(status, _)| status), found.take_row_limit()?);
-    Ok((Command::Jobs { queue, status, limit }, wait))
+    let state = status.map(|word| word.to_lowercase().parse()).transpose()?;
+    let selected = Filter::selecting(state, found.take("signal").map(String::from))?;
+    let limit = u32::try_from(found.take_row_limit()?).unwrap_or(u32::MAX);
+    Ok(Command::Jobs(Box::new(Filter { queue, limit, ..selected })))
 }
 
 fn parse_arguments(verb: &str, rest: &[&str]) -> Result<Command, Fault> {
@@ -327,6 +314,7 @@ impl<'a> Arguments<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::jobs::job::Status;
 
     #[test]
     fn command_lookup_is_case_insensitive() {
@@ -367,10 +355,11 @@ mod tests {
     #[test]
     fn arguments_are_validated_and_limits_clamped() {
         let jobs = parse("jobs queue=mail state=RUNNING limit=99999");
-        let queue = QueueName::new("mail").ok();
+        let (queue, status) = (QueueName::new("mail").ok(), Some(Status::Running));
+        let limit = u32::try_from(ROWS_MAX).unwrap();
         assert_eq!(
             jobs,
-            Ok(Command::Jobs { queue, status: Some(Status::Running), limit: ROWS_MAX })
+            Ok(Command::Jobs(Box::new(Filter { queue, status, limit, ..Filter::default() })))
         );
         assert_eq!(parse("dead"), Ok(Command::Dead { limit: ROWS_DEFAULT }));
         assert_eq!(parse("dead 0"), Ok(Command::Dead { limit: 1 }));

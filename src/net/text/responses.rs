@@ -8,8 +8,9 @@ use async_std::future::timeout;
 
 use crate::jobs::access::Pass;
 use crate::jobs::command_setup::hidden_values::hide_values_from;
+use crate::jobs::filter::Filter;
 use crate::jobs::intake::Progress;
-use crate::jobs::job::waiting::{WaitFilter, WaitKind};
+use crate::jobs::job::waiting::WaitKind;
 use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::options::Options;
 use crate::jobs::terminal::{Colours, readable};
@@ -22,7 +23,6 @@ use crate::net::text::table::{Table, pairs, plain};
 use crate::net::text::{output, why};
 use crate::queue::job::Kind;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::raft::core::Role;
 use crate::replica::reads::from_image::queue_view;
 use crate::replica::view::{Answer, Look};
@@ -37,24 +37,14 @@ const OUTPUT_CHARS_MAX: usize = 4096;
 const COMMAND_CHARS_MAX: usize = 1024;
 
 /// Responds to a command. The last line is `OK` or `ERR CODE message`.
-pub(super) async fn answer(
-    ctx: &Arc<Ctx>,
-    reader: Option<Arc<Pass>>,
-    command: Command,
-    wait: Option<WaitFilter>,
-) -> String {
-    match execute(ctx, reader, command, wait).await {
+pub(super) async fn answer(ctx: &Arc<Ctx>, reader: Option<Arc<Pass>>, command: Command) -> String {
+    match execute(ctx, reader, command).await {
         Ok(text) => format!("{text}OK\n"),
         Err(error) => format!("ERR {error}\n"),
     }
 }
 
-async fn execute(
-    ctx: &Arc<Ctx>,
-    reader: Option<Arc<Pass>>,
-    command: Command,
-    wait: Option<WaitFilter>,
-) -> TextResponse {
+async fn execute(ctx: &Arc<Ctx>, reader: Option<Arc<Pass>>, command: Command) -> TextResponse {
     match command {
         Command::Help(verb) => Ok(render_help(ctx, verb.as_deref())),
         Command::Ping => Ok("pong\n".into()),
@@ -79,8 +69,7 @@ async fn execute(
             render_from_local_view(ctx, move |look| Ok(render_raft(&owned, look))).await
         }
         Command::Nodes => render_from_local_view(ctx, move |look| Ok(render_nodes(look))).await,
-        Command::Jobs { queue, status, limit } => {
-            let filter = Filter { status, queue, wait, limit, ..Filter::default() };
+        Command::Jobs(filter) => {
             render_from_local_view(ctx, move |look| Ok(render_jobs(look, &filter))).await
         }
         Command::Job(id) => {
@@ -468,7 +457,7 @@ fn format_attempts(job: &JobView) -> String {
 }
 
 /// Failed jobs scanned per page.
-const DEAD_PAGE_MAX: usize = 10_000;
+const DEAD_PAGE_MAX: u32 = 10_000;
 
 /// Lists the most recently failed jobs. Jobs are ordered by id, not by failure time, so all of them
 /// are scanned.

@@ -190,10 +190,7 @@ impl<'a> TextSession<'a> {
                 .await?;
             return Ok(Flow::Close);
         }
-        let (command, wait) = match command::parse_with_wait_filter(&text) {
-            Ok((command, wait)) => (Ok(command), wait),
-            Err(fault) => (Err(fault), None),
-        };
+        let command = command::parse(&text);
         let authorized = match &command {
             Ok(command) => self.authorize_or_store_token(command).await,
             Err(_) => Ok(None),
@@ -214,7 +211,7 @@ impl<'a> TextSession<'a> {
                 self.is_shell = true;
                 "raftq, read-only; type help for the commands, quit to exit\nOK\n".into()
             }
-            Ok(command) => responses::answer(self.ctx, reader, command, wait).await,
+            Ok(command) => responses::answer(self.ctx, reader, command).await,
             Err(fault) => format!("ERR INVALID_ARGUMENT {fault}\n"),
         };
         self.write_text(&answer).await?;

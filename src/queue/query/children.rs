@@ -3,9 +3,9 @@
 use crate::jobs::access::{Pass, QueuePattern};
 use crate::jobs::checkpoints::JobCheckpoints;
 use crate::jobs::intake::Progress;
+use crate::jobs::job::JobView;
 use crate::jobs::job::Status;
 use crate::jobs::job::calls::DEPTH_MAX;
-use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::reason::{DetailedExplanation, JobReason};
 use crate::queue::job::Job;
@@ -169,8 +169,9 @@ impl Machine {
         }
     }
 
-    /// Removes the linked jobs that `pass` cannot read from a record.
-    pub(crate) fn hide_unreadable_links(&self, pass: &Pass, record: &mut JobRecord) {
+    /// Removes the linked jobs that `pass` cannot read from a job's record.
+    pub(crate) fn hide_unreadable_links(&self, pass: &Pass, job: &mut JobView) {
+        let Some(record) = job.record.as_deref_mut() else { return };
         record.parent.take_if(|id| !self.may_read_link(pass, *id));
         for wait in record.signals.iter_mut().chain(&mut record.wait) {
             if self.hide_unreadable_child(pass, wait) {

@@ -2,17 +2,19 @@
 
 use std::collections::BinaryHeap;
 
-use crate::jobs::job::waiting::WaitFilter;
+use crate::jobs::filter::{Filter, Order, State};
 use crate::jobs::job::{JobView, Status};
-use crate::jobs::metadata::Metadata;
 use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::{Job, Kind, SEQUENCE_MAX};
 use crate::queue::machine::Machine;
-use crate::types::{CronName, GroupName, JobId, Millis, QueueName, Tag, WorkerId};
+use crate::types::{JobId, Millis};
 
 /// Limits a page's total bytes of output, errors and setups, so that the page fits in a frame.
 pub const LIST_BYTES_MAX: u64 = 1 << 20;
+
+/// The page size of a filter that sets none.
+const LIMIT_DEFAULT: usize = 100;
 
 /// A page ends after examining this many jobs, even if few match.
 pub const LOOKED_MAX: usize = 20_000;
@@ -44,58 +46,34 @@ pub struct Page {
     pub jobs: Vec<JobView>,
     /// The cursor for the next page, or `None` at the end.
     pub next: Option<JobId>,
-}
-
-/// A page, and any job that had to be skipped.
-#[derive(Debug, Default)]
-pub(crate) struct ListOutcome {
-    pub(crate) page: Page,
     /// A job that the text search skipped because of a damaged payload.
-    pub(crate) damaged: Option<JobId>,
+    pub damaged: Option<JobId>,
 }
 
-/// Which jobs to list.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Filter {
-    pub status: Option<Status>,
-    pub queue: Option<QueueName>,
-    /// The current or last worker.
-    pub worker: Option<WorkerId>,
-    /// A tag that the job requires.
-    pub tag: Option<Tag>,
-    pub group: Option<GroupName>,
-    pub owner: Option<GroupName>,
-    /// The wait or sleep that holds the job.
-    pub wait: Option<WaitFilter>,
-    /// The callback of the job's batch.
-    pub batch: Option<JobId>,
-    /// The cron that submitted the job.
-    pub cron: Option<CronName>,
-    /// Metadata that the job must have.
-    pub meta: Metadata,
-    /// Text in the command or payload.
-    pub text: Option<Text>,
-    /// The earliest submit time, inclusive.
-    pub since: Option<Millis>,
-    /// The latest submit time, inclusive.
-    pub until: Option<Millis>,
-    /// An exclusive cursor: the previous [`Page::next`], or the last job seen.
-    pub after: Option<JobId>,
-    /// Sort in descending order.
-    pub newest: bool,
-    /// Sort in the order of submission instead of by id. A batch is always sorted that way.
-    pub by_submission: bool,
-    /// A prefix or suffix of the id.
-    pub id_part: Option<IdPart>,
-    /// Include [`JobView::preview`].
-    pub previews: bool,
-    /// The page size. 0 returns no jobs.
-    pub limit: usize,
+impl State {
+    pub(crate) fn from_job(job: &Job) -> Self {
+        if let Some((_, kind)) = job.awaited_signal_or_sleep() {
+            return kind.state();
+        }
+        match job.extra.as_deref().filter(|_| job.is_held()) {
+            _ if job.status != Status::Pending => job.status.into(),
+            None => Self::Ready,
+            Some(extra) if extra.is_tied_up() || extra.held_ms.is_none() => Self::Blocked,
+            Some(_) if job.is_backing_off() => Self::Retrying,
+            Some(_) => Self::Scheduled,
+        }
+    }
+
+    /// Returns whether the jobs in `other` are also in this state.
+    pub(crate) fn includes(self, other: Self) -> bool {
+        self == other || self == other.status().into()
+    }
 }
 
 impl Filter {
-    fn matches_job_except_text(&self, job: &Job) -> bool {
+    fn matches_job_except_searches(&self, job: &Job) -> bool {
         self.status.is_none_or(|status| job.status == status)
+            && self.state.is_none_or(|state| state.includes(State::from_job(job)))
             && self.queue.as_ref().is_none_or(|queue| job.queue == *queue)
             && self.worker.as_ref().is_none_or(|worker| job.worker() == Some(worker))
             && self.group.as_ref().is_none_or(|group| job.group() == Some(group))
@@ -110,9 +88,8 @@ impl Filter {
                 .is_none_or(|name| job.options().cron.as_ref().is_some_and(|it| it.name == *name))
             && (self.meta.is_empty() || job.options().meta.contains_all(&self.meta))
             && self.is_past_cursor(job.id)
-            && self.id_part.is_none_or(|part| part.fits(job.id))
-            && self.since.is_none_or(|since| job.created_ms >= since)
-            && self.until.is_none_or(|until| job.created_ms <= until)
+            && self.since_ms.is_none_or(|since| job.created_ms >= since)
+            && self.until_ms.is_none_or(|until| job.created_ms <= until)
             && self.tag.as_ref().is_none_or(|tag| job.options().tags.as_slice().contains(tag))
     }
 
@@ -122,7 +99,7 @@ impl Filter {
     }
 
     fn is_ordered_by_sequence(&self) -> bool {
-        self.by_submission || self.batch.is_some()
+        self.order == Order::Submission || self.batch.is_some()
     }
 
     /// Returns the cursor that continues this list after `job`.
@@ -146,15 +123,14 @@ impl Filter {
             None => Box::new(all.iter()),
         }
     }
+}
 
-    /// Returns whether a job contains the text, or `None` if its payload cannot be read.
-    fn matches_text(&self, job: &Job) -> Option<bool> {
-        let Some(text) = &self.text else { return Some(true) };
-        job.whole().map(|body| match job.kind {
-            Kind::Command => text.is_in_words(&body),
-            Kind::Payload => text.is_in_payload(&body),
-        })
-    }
+/// Returns whether a job contains the text, or `None` if its payload cannot be read.
+fn contains_text(job: &Job, text: &Text) -> Option<bool> {
+    job.whole().map(|body| match job.kind {
+        Kind::Command => text.is_in_words(&body),
+        Kind::Payload => text.is_in_payload(&body),
+    })
 }
 
 impl Machine {
@@ -162,27 +138,11 @@ impl Machine {
     /// returns whether more jobs may follow.
     #[must_use]
     pub fn list(&self, filter: &Filter) -> (Vec<JobView>, bool) {
-        let page = self.search_until_found(filter, |_| true).page;
-        (page.jobs, page.next.is_some())
-    }
-
-    /// Returns the first page that has a job for which `is_shown` holds, without its other jobs.
-    /// The page is empty only at the end of the list.
-    pub(crate) fn search_until_found(
-        &self,
-        filter: &Filter,
-        is_shown: impl Fn(&JobView) -> bool,
-    ) -> ListOutcome {
-        let (mut filter, mut damaged) = (filter.clone(), None);
-        loop {
-            let mut found = self.search_jobs(&filter);
-            damaged = damaged.or(found.damaged);
-            found.page.jobs.retain(&is_shown);
-            if !found.page.jobs.is_empty() || found.page.next.is_none() || filter.limit == 0 {
-                return ListOutcome { damaged, ..found };
-            }
-            filter.after = found.page.next;
+        let mut page = self.page(filter);
+        while page.jobs.is_empty() && page.next.is_some() {
+            page = self.page(&Filter { after: page.next, ..filter.clone() });
         }
+        (page.jobs, page.next.is_some())
     }
 
     /// Returns a page of jobs without their bodies. Running jobs are found through their workers.
@@ -190,21 +150,16 @@ impl Machine {
     /// method on an image, outside the Raft thread.
     #[must_use]
     pub fn page(&self, filter: &Filter) -> Page {
-        self.search_jobs(filter).page
-    }
-
-    /// Like [`Machine::page`], but also reports a damaged payload that the search had to skip.
-    pub(crate) fn search_jobs(&self, filter: &Filter) -> ListOutcome {
         if let Some(queue) = &filter.queue
             && !self.indexes.queues().contains_key(queue)
         {
-            return ListOutcome::default();
+            return Page::default();
         }
         if !filter.is_ordered_by_sequence() {
             return self.search_in_id_order(filter);
         }
         match filter.after.map(|after| self.cursor_to_sequence(after)) {
-            Some(None) if self.cursor_error(filter).is_some() => ListOutcome::default(),
+            Some(None) if self.cursor_error(filter).is_some() => Page::default(),
             Some(None) => self.search_in_id_order(filter),
             cursor => self.search_in_sequence_order(filter, cursor.flatten()),
         }
@@ -233,7 +188,7 @@ impl Machine {
         encoded.filter(|sequence| *sequence <= SEQUENCE_MAX).or_else(of_job).or(encoded)
     }
 
-    fn search_in_id_order(&self, filter: &Filter) -> ListOutcome {
+    fn search_in_id_order(&self, filter: &Filter) -> Page {
         let cursor = filter.after.as_ref();
         if let Some(cron) = &filter.cron {
             self.page_from_ids(
@@ -260,10 +215,10 @@ impl Machine {
         }
     }
 
-    fn search_in_sequence_order(&self, filter: &Filter, cursor: Option<u64>) -> ListOutcome {
+    fn search_in_sequence_order(&self, filter: &Filter, cursor: Option<u64>) -> Page {
         let others = Filter { after: None, ..filter.clone() };
         let start = cursor.unwrap_or(if filter.newest { u64::MAX } else { 0 });
-        let mut search = if let Some(callback) = filter.batch {
+        let mut page = if let Some(callback) = filter.batch {
             self.list_batch_members(callback, &others, start)
         } else if let Some(cron) = &filter.cron {
             let key = (cron.clone(), start);
@@ -288,15 +243,15 @@ impl Machine {
                 filter.iter_past_cursor(all, Some(&start)).map(|(_, id)| *id),
             )
         };
-        search.page.next = search.page.next.map(|last| match self.jobs.get(&last) {
+        page.next = page.next.map(|last| match self.jobs.get(&last) {
             Some(job) => filter.cursor_of(job),
             None => filter.after.unwrap_or(last),
         });
-        search
+        page
     }
 
     /// Lists a batch's members, starting past the sequence number `start`.
-    fn list_batch_members(&self, callback: JobId, filter: &Filter, start: u64) -> ListOutcome {
+    fn list_batch_members(&self, callback: JobId, filter: &Filter, start: u64) -> Page {
         // Jobs that are older than the callback belong to a purged batch with the same id.
         let first = self.jobs.get(&callback).map_or(0, |job| job.sequence);
         if filter.newest {
@@ -335,7 +290,7 @@ impl Machine {
         }
     }
 
-    fn page_from_ids(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> ListOutcome {
+    fn page_from_ids(&self, filter: &Filter, ids: impl Iterator<Item = JobId>) -> Page {
         build_page(self, filter, ids.filter_map(|id| self.jobs.get(&id)).map(|job| &**job))
     }
 }
@@ -358,12 +313,11 @@ fn body_preview(job: &Job) -> String {
     if is_binary { format!("{} bytes of payload", job.body.len()) } else { start }
 }
 
-fn build_page<'a>(
-    machine: &Machine,
-    filter: &Filter,
-    jobs: impl Iterator<Item = &'a Job>,
-) -> ListOutcome {
-    let (mut page, mut damaged) = (Page::default(), None);
+fn build_page<'a>(machine: &Machine, filter: &Filter, jobs: impl Iterator<Item = &'a Job>) -> Page {
+    let mut page = Page::default();
+    let limit = if filter.limit == 0 { LIMIT_DEFAULT } else { filter.limit as usize };
+    let text = filter.text.as_deref().map(Text::new);
+    let id_part = filter.id_part.as_deref().and_then(IdPart::new);
     let (mut bytes, mut looked, mut searched) = (0, 0, 0);
     // The cursor if the page ends here.
     let before_all = if filter.newest { JobId([0xff; 16]) } else { JobId::default() };
@@ -374,23 +328,24 @@ fn build_page<'a>(
             break;
         }
         looked += 1;
-        let mut takes = filter.matches_job_except_text(job);
-        if takes && filter.text.is_some() {
+        let mut takes =
+            filter.matches_job_except_searches(job) && id_part.is_none_or(|part| part.fits(job.id));
+        if takes && let Some(text) = &text {
             searched += if job.body.here().is_some() {
                 job.body.len()
             } else {
                 job.body.len().max(READ_BYTES)
             };
-            let found = filter.matches_text(job);
+            let found = contains_text(job, text);
             if found.is_none() && !job.body.is_file_released() {
-                damaged = Some(job.id);
+                page.damaged = Some(job.id);
             }
             takes = found == Some(true);
         }
         if takes {
             bytes += job.told_bytes() + job.options().full_setup_memory() as u64;
             let over = bytes > LIST_BYTES_MAX && !page.jobs.is_empty();
-            if page.jobs.len() >= filter.limit || over {
+            if page.jobs.len() >= limit || over {
                 page.next = next;
                 break;
             }
@@ -401,5 +356,5 @@ fn build_page<'a>(
         }
         next = Some(job.id);
     }
-    ListOutcome { page, damaged }
+    page
 }

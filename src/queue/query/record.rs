@@ -1,17 +1,16 @@
 //! Builds the record of a job.
 
-use crate::jobs::job::Status;
-use crate::jobs::job::record::{JobRecord, RunningLease};
+use crate::jobs::job::record::{Record, RunningLease};
+use crate::jobs::job::{JobView, Status};
 use crate::queue::machine::Machine;
 use crate::types::JobId;
 
 impl Machine {
     /// Like [`Machine::view`], with the job's lease, usage and checkpoints.
-    pub(crate) fn job_record(&self, id: JobId) -> Option<JobRecord> {
+    pub(crate) fn view_with_record(&self, id: JobId) -> Option<JobView> {
         let job = self.job(id)?;
         let lease = || RunningLease::from_reasons(self.lease_reason(job).as_slice());
-        Some(JobRecord {
-            job: self.job_view_in_wall_time(job, true),
+        let record = Record {
             lease: (job.status == Status::Running).then(lease),
             usage: Some(self.job_usage(job)),
             checkpoints: job.checkpoints(),
@@ -21,6 +20,7 @@ impl Machine {
             wait: self.current_wait(job),
             parent: self.caller_of(job).map(|parent| parent.id),
             retry_reopens: job.wait_reopened_by_retry().map(String::from),
-        })
+        };
+        Some(JobView { record: Some(Box::new(record)), ..self.job_view_in_wall_time(job, true) })
     }
 }

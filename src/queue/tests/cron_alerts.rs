@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use crate::jobs::command::{Command, Fired, Pair, StatusUpdate};
 use crate::jobs::cron::{CronChange, Missed, NewCron};
+use crate::jobs::filter::Filter;
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Rate};
-use crate::queue::query::list::Filter;
 use crate::queue::tests::builders::{pair, queue, verdict};
 use crate::queue::tests::crons::{add, change, cron, fire, view};
 use crate::queue::tests::rig::{Rig, snapshot_round_trip};

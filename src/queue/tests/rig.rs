@@ -9,13 +9,13 @@ use crate::jobs::command::{
     CancelOutcome, Command, Event, Limits, Outcome, Pair, RegisterOutcome, Registration, Release,
     RetryOutcome, Stamped, StatusUpdate, SubmitOutcome, UpdateOutcome,
 };
+use crate::jobs::filter::Filter;
 use crate::jobs::job::{JobView, NewJob, Serves, Status, Verdict};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::reason::Reason;
 use crate::queue::codec;
 use crate::queue::job::Job;
 use crate::queue::machine::{Applied, Machine};
-use crate::queue::query::list::Filter;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::snapshot::image::ImageError;
 use crate::queue::snapshot::restore::Restore;
@@ -364,8 +364,7 @@ impl Rig {
 
     /// Returns the pending jobs in commit order.
     pub(crate) fn pending_jobs(&self) -> Vec<JobId> {
-        let filter =
-            Filter { status: Some(Status::Pending), limit: usize::MAX, ..Filter::default() };
+        let filter = Filter { status: Some(Status::Pending), limit: u32::MAX, ..Filter::default() };
         let mut ids: Vec<_> = self.machine.list(&filter).0.iter().map(|view| view.id).collect();
         collections::sort_by_key(&mut ids, |id| self.machine.job(*id).unwrap().sequence);
         ids

@@ -2,14 +2,12 @@
 
 use crate::jobs::access::{Pass, Role};
 use crate::jobs::dependencies::inputs::{INPUTS_MAX, ReadInputs};
-use crate::jobs::job::Status;
 use crate::jobs::job::calls::CallsPage;
 use crate::jobs::job::owners::{CommandWorker, OwnerSettings};
-use crate::jobs::job::record::JobRecord;
 use crate::jobs::job::waiting::{WaitingJob, WaitingPage};
+use crate::jobs::job::{JobView, Status};
 use crate::jobs::lease::{ATTEMPTS_MAX, LeaseView};
 use crate::jobs::resources::Size;
-use crate::jobs::text_search::{IdPart, Text};
 use crate::queue::codec;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::workers::Worker;
@@ -17,7 +15,7 @@ use crate::queue::job::Job;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::queue::query::call_results::CallReadError;
-use crate::queue::query::list::{Filter as JobFilter, ListOutcome};
+use crate::queue::query::list::Page;
 use crate::queue::queues::Queue;
 use crate::queue::tokens::Token;
 use crate::raft::configuration::{self, Member};
@@ -26,9 +24,10 @@ use crate::replica::leader::crons::list_crons;
 use crate::replica::outcomes::level_too_low_error;
 use crate::types::{Fence, JobId, Level, Millis, QueueName, WorkerId};
 use crate::wire::message::{
-    Code, Filter, LIST_JOBS_MAX, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView,
-    RESERVE_JOBS_MAX, Refusal, Reply, Request, WorkerView,
+    Code, Filter, LIST_QUEUES_MAX, LogLine, QueueFilter, QueueView, RESERVE_JOBS_MAX, Refusal,
+    Reply, Request, WorkerView,
 };
+use crate::wire::reads::Detail;
 use crate::wire::reply::job_omitted_for_size_error;
 use crate::wire::rights::job_not_found;
 
@@ -37,8 +36,6 @@ pub(in crate::replica) const RESERVE_BYTES_MAX: usize = 1 << 20;
 
 /// Maximum bytes of outputs that a response to `WaitJobs` reads from disk.
 pub(crate) const WAITED_BYTES_MAX: usize = 3 << 20;
-
-const LIST_JOBS_DEFAULT: usize = 100;
 
 /// Responds to a request that needs only an image.
 #[must_use]
@@ -66,7 +63,7 @@ fn hide_unreadable_links(machine: &Machine, request: &Request, pass: &Pass, repl
     let is_for_attempt = matches!(request, Request::ReadCheckpoints { fence: Some(_), .. });
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other response follows a link")]
     match reply {
-        Reply::JobRecord(record) => machine.hide_unreadable_links(pass, record),
+        Reply::Job(job) => machine.hide_unreadable_links(pass, job),
         Reply::Explained(why) => machine.hide_unreadable_reasons(pass, why),
         Reply::WaitingJobs(page) => {
             for job in &mut page.jobs {
@@ -83,21 +80,7 @@ fn hide_unreadable_links(machine: &Machine, request: &Request, pass: &Pass, repl
 fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Reply {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other request uses an image")]
     match request {
-        Request::ListJobs(filter) => list_jobs(machine, &job_filter(filter)),
-        Request::ListJobsBySubmission(filter) => {
-            list_jobs(machine, &JobFilter { by_submission: true, ..job_filter(filter) })
-        }
-        Request::ListOwnedJobs { owner, filter } => {
-            let owner = Some(owner.clone());
-            list_jobs(machine, &JobFilter { owner, by_submission: true, ..job_filter(filter) })
-        }
-        Request::ListWaitingJobs { wait, owner, filter } => {
-            let (wait, owner) = (Some(wait.clone()), owner.clone());
-            list_waiting_jobs(
-                machine,
-                &JobFilter { wait, owner, by_submission: true, ..job_filter(filter) },
-            )
-        }
+        Request::ListJobs(filter) => with_waits(machine, filter, list_jobs(machine, filter)),
         Request::GetOwners => Reply::Owners(owner_settings(machine, pass)),
         Request::ReadInputs(read) => inputs_reply(machine, read).unwrap_or_else(Reply::Refused),
         Request::ListWorkers => Reply::Workers(worker_views(machine).collect()),
@@ -143,14 +126,8 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
             required: machine.keys().are_required(),
             tokens: machine.keys().iter().map(Token::view).collect(),
         },
-        Request::GetJob { id } => match machine.view(*id) {
-            Some(view) if view.body.is_none() => Reply::Refused(no_payload(machine, *id)),
-            Some(view) => Reply::Job(Box::new(view)),
-            None => Reply::Refused(no_such_job(machine, *id)),
-        },
-        Request::GetJobRecord { id, checkpoints } => {
-            job_record_reply(machine, *id, *checkpoints).unwrap_or_else(Reply::Refused)
-        }
+        Request::GetJob { id, detail } => get_job(machine, *id, *detail)
+            .map_or_else(Reply::Refused, |job| Reply::Job(Box::new(job))),
         Request::Reserve { worker, incarnation, after, max, .. } => {
             let max = usize::try_from(*max).unwrap_or(RESERVE_JOBS_MAX);
             let assignments =
@@ -177,18 +154,14 @@ fn build_reply(machine: &Machine, request: &Request, pass: Option<&Pass>) -> Rep
     }
 }
 
-fn job_record_reply(machine: &Machine, id: JobId, checkpoints: bool) -> Result<Reply, Refusal> {
-    let mut record = job_record(machine, id)?;
-    if !checkpoints {
+/// Returns a job with its body.
+pub(crate) fn get_job(machine: &Machine, id: JobId, detail: Detail) -> Result<JobView, Refusal> {
+    let job = if detail == Detail::Job { machine.view(id) } else { machine.view_with_record(id) };
+    let mut job = job.ok_or_else(|| no_such_job(machine, id))?;
+    if let (Some(record), Detail::Record) = (job.record.as_deref_mut(), detail) {
         (record.checkpoints, record.failures, record.signals) = Default::default();
     }
-    Ok(Reply::JobRecord(Box::new(record)))
-}
-
-/// Returns a job's record, which includes its body.
-pub(crate) fn job_record(machine: &Machine, id: JobId) -> Result<JobRecord, Refusal> {
-    let record = machine.job_record(id).ok_or_else(|| no_such_job(machine, id))?;
-    if record.job.body.is_some() { Ok(record) } else { Err(no_payload(machine, id)) }
+    if job.body.is_some() { Ok(job) } else { Err(no_payload(machine, id)) }
 }
 
 fn owner_settings(machine: &Machine, pass: Option<&Pass>) -> OwnerSettings {
@@ -221,22 +194,23 @@ fn list_leases(machine: &Machine, job: Option<JobId>, worker: Option<&WorkerId>)
     Reply::Leases { default: machine.default_lease(), attempts, more }
 }
 
-fn list_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
+/// Returns one page as `Reply::Jobs`, which the caller must pass through `rights::shown`.
+pub(crate) fn list_jobs(machine: &Machine, filter: &Filter) -> Reply {
     if let Some(fault) = machine.cursor_error(filter) {
         return Reply::Refused(Refusal::failed_precondition(fault));
     }
-    match machine.search_jobs(filter) {
-        ListOutcome { damaged: Some(id), .. } => {
-            Reply::Refused(damaged_job_data_error(id, StoredPart::Payload))
-        }
-        ListOutcome { page, damaged: None } => {
-            Reply::Jobs { jobs: page.jobs, more: page.next.is_some(), after: page.next }
-        }
+    let Page { jobs, next, damaged } = machine.page(filter);
+    match damaged {
+        Some(id) => Reply::Refused(damaged_job_data_error(id, StoredPart::Payload)),
+        None => Reply::Jobs { jobs, more: next.is_some(), after: next },
     }
 }
 
-fn list_waiting_jobs(machine: &Machine, filter: &JobFilter) -> Reply {
-    let reply = list_jobs(machine, filter);
+/// Adds the waits to a page, if the filter selects jobs by their waits.
+fn with_waits(machine: &Machine, filter: &Filter, reply: Reply) -> Reply {
+    if filter.wait.is_none() {
+        return reply;
+    }
     let Reply::Jobs { jobs, after, .. } = reply else { return reply };
     let jobs = jobs.into_iter().filter_map(|job| {
         Some(WaitingJob { wait: machine.current_wait(machine.job(job.id)?)?, job })
@@ -398,33 +372,6 @@ pub fn no_such_job(machine: &Machine, id: JobId) -> Refusal {
     }
     let how = machine.status_of(id).map(|status| format!("; its status was {}", status.as_str()));
     Refusal::not_found(format!("job {id} has finished and was purged{}", how.unwrap_or_default()))
-}
-
-/// Converts a wire filter into a state machine filter, and clamps the filter's limit.
-#[must_use]
-pub fn job_filter(filter: &Filter) -> JobFilter {
-    let asked = usize::try_from(filter.limit).unwrap_or(LIST_JOBS_MAX);
-    JobFilter {
-        status: filter.status,
-        queue: filter.queue.clone(),
-        worker: filter.worker.clone(),
-        tag: filter.tag.clone(),
-        batch: filter.batch,
-        cron: filter.cron.clone(),
-        meta: filter.meta.clone(),
-        group: filter.group.clone(),
-        owner: None,
-        wait: None,
-        text: filter.text.as_deref().map(Text::new),
-        since: filter.since_ms,
-        until: filter.until_ms,
-        after: filter.after,
-        newest: filter.newest,
-        by_submission: false,
-        id_part: filter.id_part.as_deref().and_then(IdPart::new),
-        previews: filter.previews,
-        limit: if asked == 0 { LIST_JOBS_DEFAULT } else { asked.min(LIST_JOBS_MAX) },
-    }
 }
 
 /// Describes all workers. Stopping attempts count as running, because they occupy slots.

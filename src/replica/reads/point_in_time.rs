@@ -146,7 +146,7 @@ impl Image {
     pub fn payload_bytes(&self, request: &Request) -> usize {
         #[expect(clippy::wildcard_enum_match_arm, reason = "other requests read no payloads")]
         match request.plain() {
-            Request::GetJob { id } | Request::GetJobRecord { id, .. } => {
+            Request::GetJob { id, .. } => {
                 let job = self.machine.job(*id).filter(|job| job.stored_bytes() > 0);
                 job.map_or(0, |job| job.body.len() + job.on_disk_output_len())
             }

@@ -15,7 +15,7 @@ use crate::replica::reads::{Parked, Read};
 use crate::replica::view::Answer;
 use crate::types::{Incarnation, JobId, TICK_MS, Ticks, WorkerId};
 use crate::wire::message::{Code, Refusal, Reply, Request, WAIT_MS_MAX, Watch, Watched};
-use crate::wire::reads::Consistency;
+use crate::wire::reads::{Consistency, Detail};
 
 /// If a job's body exceeds this size, the job is served from an image outside the Raft thread. The
 /// reason is that a command's words must be copied. A job whose payload or output is on disk is
@@ -153,8 +153,8 @@ impl<W> Replica<W> {
         }
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other request reaches here")]
         match request.plain() {
-            read @ (Request::GetJob { id } | Request::GetJobRecord { id, .. }) => {
-                let wants_record = matches!(read, Request::GetJobRecord { .. });
+            Request::GetJob { id, detail } => {
+                let wants_record = *detail != Detail::Job;
                 let is_short = |job: &Arc<Job>| {
                     job.body.len() <= INLINE_BODY_BYTES_MAX
                         && job.body.here().is_some()
@@ -183,15 +183,12 @@ impl<W> Replica<W> {
                 );
             }
             Request::ListJobs(_)
-            | Request::ListJobsBySubmission(_)
             | Request::ListWorkers
             | Request::ListQueues(_)
             | Request::ListGroups { .. }
             | Request::ListCrons(_)
             | Request::ListTokens
             | Request::GetOwners
-            | Request::ListOwnedJobs { .. }
-            | Request::ListWaitingJobs { .. }
             | Request::ReadCalls { .. }
             | Request::Declare { .. }
             | Request::GetLimits

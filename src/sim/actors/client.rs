@@ -285,7 +285,7 @@ impl Client {
             return Some(Request::CloseBatch { id: callback });
         }
         match self.rng.u32(0..100) {
-            0..45 => Some(Request::GetJob { id }),
+            0..45 => Some(Request::get_job(id)),
             45..60 => {
                 let content = u64::from(self.rng.u32(0..10) == 0);
                 Some(Request::SubmitJob(new_job(id, content)))
@@ -458,8 +458,8 @@ impl OutcomeRecorder<'_> {
                 }
                 (0, 0)
             }
-            (Request::GetJob { id }, Ok(Reply::Job(job))) => self.record_read(*id, Some(job)),
-            (Request::GetJob { id }, Err(error)) => match classify_error(error) {
+            (Request::GetJob { id, .. }, Ok(Reply::Job(job))) => self.record_read(*id, Some(job)),
+            (Request::GetJob { id, .. }, Err(error)) => match classify_error(error) {
                 CallFailure::Rejected(Code::NotFound) => self.record_read(*id, None),
                 CallFailure::Rejected(_) | CallFailure::Unknown => {
                     self.close_ops_without_recording(&[*id])

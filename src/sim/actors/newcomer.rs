@@ -130,7 +130,7 @@ impl Newcomer {
             let former = self.served_by.replace(by).filter(|former| *former != by);
             if former.is_some() && recorder.open(job.id) {
                 let began = recorder.moment(now);
-                let request = Request::GetJob { id: job.id };
+                let request = Request::get_job(job.id);
                 self.calls.begin_at((), request, former, now, LOOKUP_TIMEOUT, began);
             }
         }

@@ -28,8 +28,8 @@ pub(super) mod worker_leases;
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::command::Limits;
+use crate::jobs::filter::Filter;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::replica::core::Replica;
 use crate::sim::actors::client::asks_of;
 use crate::sim::actors::crons::is_of_cron;
@@ -54,7 +54,7 @@ use crate::types::{Fence, JobId, Level, NodeId};
 const AUDITOR: u64 = u64::MAX;
 
 /// Jobs per page.
-const PAGE: usize = 1000;
+const PAGE: u32 = 1000;
 
 /// The state of all checks.
 #[derive(Debug, Default)]

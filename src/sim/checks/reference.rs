@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::jobs::change::{Change, What};
 use crate::jobs::command::{Command, Event, Fired, Outcome};
 use crate::jobs::cron::CronChange;
+use crate::jobs::filter::Filter;
 use crate::jobs::groups::GroupRules;
 use crate::jobs::job::Status;
 use crate::queue::apply::unique_keys;
@@ -12,7 +13,6 @@ use crate::queue::codec;
 use crate::queue::index::unique_keys::Place;
 use crate::queue::job::{Job, SEQUENCE_MAX};
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::queue::queues::Rules;
 use crate::raft::core::Role;
 use crate::raft::message::EntryKind;
@@ -45,7 +45,7 @@ const BYTES_MAX: usize = 1 << 30;
 const REMEMBERED_MAX: usize = 8192;
 
 /// Jobs per page when rebuilding after a gap.
-const PAGE: usize = 1000;
+const PAGE: u32 = 1000;
 
 #[derive(Clone, Copy, Debug)]
 struct ReadyJob {

@@ -9,9 +9,9 @@ use std::error::Error;
 
 use fastrand::Rng;
 
+use crate::jobs::filter::Filter;
 use crate::jobs::job::Status;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::queue::snapshot::rebase::Rebase;
 use crate::sim::actors::workflows::is_workflow_job;
 use crate::sim::cluster::disk::SimDisk;
@@ -39,7 +39,7 @@ const SAVED_MAX: usize = 3;
 const SAVE_INTERVAL_MS_MAX: u64 = 40_000;
 
 /// Jobs compared per page.
-const PAGE: usize = 1000;
+const PAGE: u32 = 1000;
 
 const NODE: NodeId = NodeId(1);
 const FILE: &str = "backup";

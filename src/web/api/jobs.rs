@@ -17,13 +17,11 @@ use crate::format::schema::exempt_from_omit_null;
 use crate::format::why::WhyShape;
 use crate::format::{new_job, times, values};
 use crate::jobs::command_setup::hidden_values::hide_values_from;
+use crate::jobs::filter::{Filter, Order, State};
 use crate::jobs::intake::{PERCENT_MAX, ProgressReport};
 use crate::jobs::job::NewJob;
-use crate::jobs::job::waiting::{WaitFilter, parse_list_status};
 use crate::jobs::text_search;
-use crate::jobs::text_search::Text;
-use crate::queue::query::list::{Filter, ListOutcome};
-use crate::replica::reads::from_image::{find_visible_job, job_record, no_payload, no_such_job};
+use crate::replica::reads::from_image::{find_visible_job, get_job, list_jobs, no_such_job};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::arrays;
 use crate::web::api::handler::Input;
@@ -35,7 +33,7 @@ use crate::web::request::{Call, WAIT_MAX, new_id};
 use crate::web::response;
 use crate::web::response::misplaced;
 use crate::wire::message::{Code, LIST_JOBS_MAX, Refusal, Reply, Request, Submitted};
-use crate::wire::reads::Consistency;
+use crate::wire::reads::{Consistency, Detail};
 use crate::wire::rights;
 
 /// Default jobs per page.
@@ -45,7 +43,7 @@ const LIMIT_DEFAULT: u64 = 100;
 /// is listed oldest first, unless `before` is given.
 pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal> {
     let text =
-        query.by("text", |text| text_search::fault(text).map_or(Ok(Text::new(text)), Err))?;
+        query.by("text", |text| text_search::fault(text).map_or(Ok(text.to_owned()), Err))?;
     let (before, after): (Option<JobId>, _) = (query.get("before")?, query.get("after")?);
     if before.is_some() && after.is_some() {
         return Err(Refusal::invalid("specify before or after, not both"));
@@ -57,10 +55,9 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
     let meta: Result<Vec<MetaEntry>, _> =
         query.all("meta").iter().map(|text| text.parse()).collect();
     let meta = meta.map_err(|why| format!("meta: {why}")).and_then(|entries| meta_filter(&entries));
-    let status = query.by("status", parse_list_status)?;
+    let state = query.by("status", str::parse::<State>)?;
+    let selected = Filter::selecting(state, query.text("signal")?).map_err(Refusal::invalid)?;
     Ok(Filter {
-        status: status.map(|(status, _)| status),
-        wait: WaitFilter::new(status, query.text("signal")?).map_err(Refusal::invalid)?,
         queue: query.get("queue")?,
         worker: query.get("worker")?,
         tag: query.get("tag")?,
@@ -70,14 +67,13 @@ pub(in crate::web) fn parse_filter(query: &mut Query) -> Result<Filter, Refusal>
         group,
         owner,
         text,
-        since: query.by("since", times::past_here)?,
-        until: query.by("until", times::past_here)?,
+        since_ms: query.by("since", times::past_here)?,
+        until_ms: query.by("until", times::past_here)?,
         newest: before.is_some() || after.is_none() && batch.is_none(),
-        by_submission: false,
-        id_part: None,
         previews: true,
         after: after.or(before),
-        limit: usize::try_from(limit).unwrap_or(LIST_JOBS_MAX).min(LIST_JOBS_MAX),
+        limit: u32::try_from(limit.min(LIST_JOBS_MAX as u64)).unwrap_or(u32::MAX),
+        ..selected
     })
 }
 
@@ -109,39 +105,30 @@ pub(super) async fn list(mut call: Call) -> Result<Read<PageShape>, Refusal> {
             return Err(Refusal::invalid("specify mine or owner, not both"));
         }
     }
-    let by_submission = call.query.get::<bool>("by_submission")?.unwrap_or(false);
+    if call.query.get("by_submission")? == Some(true) {
+        filter.order = Order::Submission;
+    }
     let consistency = reads::consistency(&mut call.query)?;
     call.query.end()?;
-    let Filter { batch, status, after, limit, newest, previews, .. } = filter;
-    let members = Filter { batch, status, after, limit, newest, previews, ..Filter::default() };
-    rights::authorize_job_listing(
-        &call.pass,
-        filter.queue.as_ref(),
-        batch.is_some() && filter == members,
-    )?;
-    let filter = Filter { by_submission, ..filter };
+    rights::check(&call.pass, &Request::ListJobs(Box::new(filter.clone())))?;
     Read::new(&call.ctx, consistency, move |machine| {
-        if let Some(fault) = machine.cursor_error(&filter) {
-            return Err(Refusal::failed_precondition(fault));
-        }
-        let ListOutcome { mut page, damaged } =
-            machine.search_until_found(&filter, |job| call.pass.is_for(&job.queue));
-        if let Some(id) = damaged {
-            return Err(no_payload(machine, id));
-        }
-        page.jobs.iter_mut().for_each(|job| hide_values_from(&call.pass, &mut job.options));
+        let (jobs, next) = loop {
+            #[expect(clippy::wildcard_enum_match_arm, reason = "a list has no other response")]
+            match rights::shown(&call.pass, list_jobs(machine, &filter)) {
+                Reply::Jobs { jobs, more: true, after } if jobs.is_empty() => filter.after = after,
+                Reply::Jobs { jobs, after, .. } => break (jobs, after),
+                Reply::Refused(refusal) => return Err(refusal),
+                _ => return Err(misplaced()),
+            }
+        };
         let wait_of = |id| {
             let mut wait = machine.current_wait(machine.job(id)?)?;
             machine.hide_unreadable_child(&call.pass, &mut wait);
             Some(wait)
         };
         Ok(PageShape {
-            jobs: page
-                .jobs
-                .iter()
-                .map(|job| JobShape::listed(job, wait_of(job.id).as_ref()))
-                .collect(),
-            next: page.next.map(|id| id.to_string()),
+            jobs: jobs.iter().map(|job| JobShape::listed(job, wait_of(job.id).as_ref())).collect(),
+            next: next.map(|id| id.to_string()),
             index: Number(machine.applied_index().0),
         })
     })
@@ -160,10 +147,10 @@ pub(super) async fn get(mut call: Call) -> Result<Read<JobShape>, Refusal> {
     let is_minimal = prefers_result_only(&call) && !matches!(consistency, Consistency::AtIndex(_));
     Read::new(&call.ctx, consistency, move |machine| {
         find_visible_job(machine, id, Some(&*call.pass))?;
-        let mut record = job_record(machine, id)?;
-        machine.hide_unreadable_links(&call.pass, &mut record);
-        hide_values_from(&call.pass, &mut record.job.options);
-        let mut job = JobShape::from_record(&record);
+        let mut job = get_job(machine, id, Detail::Checkpoints)?;
+        machine.hide_unreadable_links(&call.pass, &mut job);
+        hide_values_from(&call.pass, &mut job.options);
+        let mut job = JobShape::whole(&job);
         if is_minimal {
             job.drop_bulky_fields();
         }
@@ -329,7 +316,7 @@ async fn submit(
     if wait_until_finished(&call, submitted.id, wait).await.is_err() {
         return Ok(AcceptedShape::response_with_warning(&submitted, None, warning));
     }
-    let Reply::Job(job) = call.ask(Request::GetJob { id: submitted.id }).await? else {
+    let Reply::Job(job) = call.ask(Request::get_job(submitted.id)).await? else {
         return Err(misplaced());
     };
     Ok(AcceptedShape::response_with_warning(&submitted, Some(JobShape::whole(&job)), warning))

@@ -5,8 +5,8 @@ use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
 use crate::format::number::Number;
 use crate::format::schema::Duration;
 use crate::jobs::duration::format_ms;
+use crate::jobs::filter::State;
 use crate::jobs::job::Status;
-use crate::jobs::job::waiting::WaitKind;
 use crate::replica::rates::Step;
 use crate::types::{CronName, Fence, GroupName, JobId, QueueName, Tag, WorkerId};
 use crate::web::api::operation::Parameter;
@@ -54,11 +54,13 @@ pub(super) const QUEUE: Parameter = typed_parameter::<QueueName>("queue", "Only 
 pub(super) const STATUS: Parameter = Parameter {
     name: "status",
     about: "Only jobs with this status. `waiting` and `sleeping` select the pending jobs that are in \
-        a wait for a signal, or in a sleep.",
+        a wait for a signal, or in a sleep. The other pending jobs are `ready`, `scheduled` (for a \
+        start time), `retrying` (in a backoff) or `blocked` (by other jobs).",
     schema: |generator| {
-        let waits =
-            json_schema!({ "type": "string", "enum": WaitKind::ALL.map(WaitKind::as_status) });
-        json_schema!({ "anyOf": [generator.subschema_for::<Status>(), waits] })
+        let parts = State::ALL.into_iter().filter(|state| state.is_part_of_pending());
+        let names: Vec<_> = parts.map(State::as_str).collect();
+        let parts = json_schema!({ "type": "string", "enum": names });
+        json_schema!({ "anyOf": [generator.subschema_for::<Status>(), parts] })
     },
 };
 pub(super) const SIGNAL: Parameter =

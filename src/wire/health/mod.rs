@@ -15,6 +15,7 @@ use crate::msgpack::unpack::list;
 use crate::types::{Index, NodeId};
 use crate::wire::error::WireError;
 use crate::wire::message::{ClusterStatus, NodeStatus, Reply, Request};
+use crate::wire::reads::{Findings, Viewpoint};
 use crate::wire::{named, reads};
 
 pub(crate) use finding::{Finding, kinds};
@@ -56,14 +57,13 @@ impl Health {
         Self { status, findings }
     }
 
-    /// Returns the health in a response to [`Request::GetHealth`].
-    #[expect(clippy::wildcard_enum_match_arm, reason = "no other response has a status")]
+    /// Returns the health in a response to [`Request::GetClusterStatus`].
     pub(crate) fn from_reply(reply: Reply) -> Option<Self> {
-        match reply {
-            Reply::Health { status, findings } => Some(Self { status: *status, findings }),
-            Reply::ClusterStatus(status) => Some(Self::from_status(*status)),
-            _ => None,
-        }
+        let Reply::ClusterStatus(status, findings) = reply else { return None };
+        Some(match findings {
+            Some(findings) => Self { status: *status, findings },
+            None => Self::from_status(*status),
+        })
     }
 
     pub(super) fn encode(status: &ClusterStatus, findings: &[Finding]) -> Bytes {
@@ -75,12 +75,8 @@ impl Health {
 
     pub(super) fn decode(name: &'static str, body: &[u8]) -> Result<Reply, WireError> {
         let status = named::decode(name, body)?;
-        Ok(match named::decode(name, body)? {
-            FindingsBody { findings: None } => Reply::ClusterStatus(Box::new(status)),
-            FindingsBody { findings: Some(findings) } => {
-                Reply::Health { status: Box::new(status), findings }
-            }
-        })
+        let FindingsBody { findings } = named::decode(name, body)?;
+        Ok(Reply::ClusterStatus(Box::new(status), findings))
     }
 }
 
@@ -141,15 +137,22 @@ fn divergence_finding(nodes: &[NodeStatus]) -> Option<Finding> {
 #[derive(Serialize, Deserialize)]
 pub(super) struct StatusBody {
     #[serde(default)]
-    pub(super) local: bool,
-    #[serde(default)]
-    pub(super) findings: bool,
+    local: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    findings: bool,
 }
 
 impl StatusBody {
+    pub(super) fn new(of: Viewpoint, findings: Findings) -> Self {
+        Self { local: of == Viewpoint::Local, findings: findings == Findings::Include }
+    }
+
     pub(super) fn into_request(self) -> Request {
-        let Self { local, findings } = self;
-        if findings { Request::GetHealth { local } } else { Request::GetClusterStatus { local } }
+        let of = if self.local { Viewpoint::Local } else { Viewpoint::Leader };
+        Request::GetClusterStatus(
+            of,
+            if self.findings { Findings::Include } else { Findings::Omit },
+        )
     }
 }
 
@@ -158,16 +161,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn health_request_reuses_the_cluster_status_frames() {
-        let request = Request::GetHealth { local: true };
-        assert_eq!(
-            request.to_frame(1).kind,
-            Request::GetClusterStatus { local: true }.to_frame(1).kind
-        );
-        assert_eq!(Request::from_frame(&request.to_frame(1)), Ok(request));
+    fn findings_are_a_key_that_older_clients_skip() {
         let status = ClusterStatus::default();
         for findings in [vec![], vec![unreachable_finding(NodeId(2), "b:7101")]] {
-            let reply = Reply::Health { status: Box::new(status.clone()), findings };
+            let reply = Reply::ClusterStatus(Box::new(status.clone()), Some(findings));
             let frame = reply.to_frame(1);
             assert_eq!(Reply::from_frame(&frame), Ok(reply));
             assert_eq!(named::decode("an older client", &frame.body), Ok(status.clone()));

@@ -53,3 +53,31 @@ pub(in crate::wire) struct UnusedBody {
     #[serde(deserialize_with = "list")]
     pub(in crate::wire) attempts: Vec<(JobId, Fence)>,
 }
+
+/// Who has sent a read of full output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum Asker {
+    #[default]
+    Client,
+    /// Another node has relayed the read, so it must not be relayed again.
+    Node,
+}
+
+impl Asker {
+    pub(in crate::wire) fn is_client(&self) -> bool {
+        *self == Self::Client
+    }
+}
+
+impl From<bool> for Asker {
+    fn from(relayed: bool) -> Self {
+        if relayed { Self::Node } else { Self::Client }
+    }
+}
+
+impl From<Asker> for bool {
+    fn from(choice: Asker) -> Self {
+        choice == Asker::Node
+    }
+}

@@ -3,6 +3,8 @@
 pub(crate) mod full;
 pub(crate) mod relay;
 
+pub use full::Asker;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -28,6 +30,36 @@ pub struct ReadOutput {
     /// Capped at [`WAIT_MS_MAX`](crate::wire::message::WAIT_MS_MAX).
     #[serde(default)]
     pub wait_ms: u64,
+    #[serde(default, rename = "at_leader", skip_serializing_if = "ServedBy::is_any_node")]
+    pub served_by: ServedBy,
+}
+
+/// Which node may respond to a read of output.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum ServedBy {
+    #[default]
+    AnyNode,
+    /// Only the leader can read an external worker's live output. It also follows a redirect.
+    Leader,
+}
+
+impl ServedBy {
+    pub(in crate::wire) fn is_any_node(&self) -> bool {
+        *self == Self::AnyNode
+    }
+}
+
+impl From<bool> for ServedBy {
+    fn from(at_leader: bool) -> Self {
+        if at_leader { Self::Leader } else { Self::AnyNode }
+    }
+}
+
+impl From<ServedBy> for bool {
+    fn from(choice: ServedBy) -> Self {
+        choice == ServedBy::Leader
+    }
 }
 
 /// Where a job's output is.

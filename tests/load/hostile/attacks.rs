@@ -235,7 +235,7 @@ fn is_open(stream: &mut TcpStream) -> bool {
 /// Sends a hello at one byte per second. With `patient`, also sends a request and a text line.
 pub(crate) fn slow_senders(addr: &str, count: u32, patient: bool) -> u32 {
     let hello = opening(&Hello::client("an attacker"));
-    let request = encoded(&Request::GetJob { id: JobId::default() }.to_frame(3));
+    let request = encoded(&Request::get_job(JobId::default()).to_frame(3));
     let mut slow: Vec<(TcpStream, &[u8], Duration)> = Vec::new();
     for number in 0..count {
         match number % 3 {
@@ -279,7 +279,7 @@ pub(crate) fn readers_that_never_read(addr: &str, count: u32, large: &[JobId]) -
     let cut_before = disconnected_readers(addr);
     let lists =
         (0..8).map(|_| Request::ListJobs(Box::new(Filter { limit: 1000, ..Filter::default() })));
-    let jobs = (0..3).flat_map(|_| large.iter().map(|id| Request::GetJob { id: *id }));
+    let jobs = (0..3).flat_map(|_| large.iter().map(|id| Request::get_job(*id)));
     let questions: Vec<u8> =
         jobs.chain(lists).zip(0..).flat_map(|(it, corr)| encoded(&it.to_frame(corr))).collect();
     // Through a tunnel, only a write reveals the disconnect.

@@ -57,7 +57,7 @@ fn non_reading_clients_are_disconnected_in_bounded_memory() {
                 let requests = (0..REQUESTS).map(|corr| match corr % 2 {
                     0 => Request::ListJobs(Box::new(Filter { limit: 1000, ..Filter::default() }))
                         .to_frame(corr),
-                    _ => Request::GetJob { id: JobId::new(Millis(5000), 7) }.to_frame(corr),
+                    _ => Request::get_job(JobId::new(Millis(5000), 7)).to_frame(corr),
                 });
                 let bytes: Vec<u8> = requests.flat_map(|frame| encoded(&frame)).collect();
                 client.stream.write_all(&bytes).unwrap();

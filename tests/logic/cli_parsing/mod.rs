@@ -407,6 +407,7 @@ fn job() -> JobView {
         past: Vec::new(),
         body: None,
         layout: Layout::NONE,
+        record: None,
     }
 }
 

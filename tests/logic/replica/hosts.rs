@@ -1,6 +1,7 @@
 //! A leader whose followers are short of disk space, or slow.
 
 use raftq::wire::peer::condition::{Condition, DiskRoom};
+use raftq::wire::reads::{Findings, Viewpoint};
 
 use super::*;
 
@@ -20,8 +21,10 @@ fn submit(world: &mut World, number: u16, bytes: usize) {
 
 fn findings(world: &mut World) -> Vec<(String, Option<NodeId>)> {
     world.answers.clear();
-    world.turn(vec![world.ask(0, Request::GetHealth { local: false })]);
-    let [Reply::Health { findings, .. }] = &world.responses(0)[..] else { panic!("no response") };
+    world.turn(vec![world.ask(0, Request::GetClusterStatus(Viewpoint::Leader, Findings::Include))]);
+    let [Reply::ClusterStatus(_, Some(findings))] = &world.responses(0)[..] else {
+        panic!("no response")
+    };
     findings.iter().map(|it| (it.kind.clone(), it.node)).collect()
 }
 

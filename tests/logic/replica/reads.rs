@@ -27,7 +27,7 @@ impl World {
 }
 
 fn get() -> Request {
-    Request::GetJob { id: job(1).id }
+    Request::get_job(job(1).id)
 }
 
 #[test]
@@ -42,7 +42,7 @@ fn without_a_quorum_only_stale_reads_succeed() {
         world.read(2, Consistency::Linearizable, get()),
         world.read(3, Consistency::Stale, Request::ListWorkers),
         world.read(4, Consistency::Stale, Request::WhyJob { id: job(1).id }),
-        world.read(5, Consistency::Stale, Request::GetJob { id: job(2).id }),
+        world.read(5, Consistency::Stale, Request::get_job(job(2).id)),
     ]);
     for waiter in [1, 3, 4] {
         assert_eq!(world.read_at(waiter), Some(Ok(applied)), "{waiter}");

@@ -134,6 +134,7 @@ fn job(id: u8, output: usize, body: Option<Body>) -> JobView {
         past: Vec::new(),
         body,
         layout: Layout::NONE,
+        record: None,
     }
 }
 

@@ -138,6 +138,7 @@ fn minimal_job(queue: QueueName) -> JobView {
         past: Vec::new(),
         body: None,
         layout: Layout::NONE,
+        record: None,
     }
 }
 

@@ -3,14 +3,15 @@
 use std::fmt::Write;
 
 use raftq::jobs::command::{Command, Stamped};
+use raftq::jobs::filter::{Order, State};
 use raftq::jobs::job::{Body, NewJob, Status};
 use raftq::queue::machine::Machine;
 use raftq::replica::reads::from_image;
 use raftq::types::{Fence, Index, JobId, Level, Millis, QueueName};
 use raftq::wire::frame::Frame;
 use raftq::wire::message::{Filter, Reply, Request};
-use raftq::wire::output::ReadOutput;
-use raftq::wire::reads::Consistency;
+use raftq::wire::output::{Asker, ReadOutput, ServedBy};
+use raftq::wire::reads::{Consistency, Detail, Findings, Viewpoint};
 
 const ID: JobId = JobId([7; 16]);
 
@@ -39,28 +40,36 @@ fn full_filter() -> Filter {
 fn reads_of_jobs() -> Vec<Request> {
     let (id, owner) = (ID, || "ann".parse().unwrap());
     let newest = Filter { newest: true, previews: true, ..Filter::default() };
+    let list = |filter| Request::ListJobs(Box::new(Filter { order: Order::Submission, ..filter }));
     let wait = || serde_json::from_str(r#"{"kind": "sleep"}"#).unwrap();
     vec![
-        Request::GetJob { id },
-        Request::GetJobRecord { id, checkpoints: false },
-        Request::GetJobRecord { id, checkpoints: true },
+        Request::get_job(id),
+        Request::GetJob { id, detail: Detail::Record },
+        Request::GetJob { id, detail: Detail::Checkpoints },
         Request::ListJobs(Box::new(newest.clone())),
-        Request::ListJobsBySubmission(Box::new(newest)),
-        Request::ListJobsBySubmission(Box::new(full_filter())),
-        Request::ListOwnedJobs { owner: owner(), filter: Box::new(full_filter()) },
-        Request::ListWaitingJobs { wait: Default::default(), owner: None, filter: Box::default() },
-        Request::ListWaitingJobs { wait: wait(), owner: Some(owner()), filter: Box::new(full_filter()) },
+        list(newest),
+        list(full_filter()),
+        list(Filter { owner: Some(owner()), ..full_filter() }),
+        list(Filter { wait: Some(Default::default()), ..Filter::default() }),
+        list(Filter { wait: Some(wait()), owner: Some(owner()), ..full_filter() }),
     ]
 }
 
 fn other_reads() -> Vec<Request> {
     let (id, fence) = (ID, Some(Fence(9)));
     vec![
-        Request::GetClusterStatus { local: true },
-        Request::GetHealth { local: false },
-        Request::GetHealth { local: true },
-        Request::ReadOutputAtLeader(ReadOutput { id, fence, from: 3, over: true, wait_ms: 4 }),
-        Request::ReadFullOutput { id, fence, from: 3, relayed: true },
+        Request::GetClusterStatus(Viewpoint::Local, Findings::Omit),
+        Request::GetClusterStatus(Viewpoint::Leader, Findings::Include),
+        Request::GetClusterStatus(Viewpoint::Local, Findings::Include),
+        Request::ReadOutput(ReadOutput {
+            id,
+            fence,
+            from: 3,
+            over: true,
+            wait_ms: 4,
+            served_by: ServedBy::Leader,
+        }),
+        Request::ReadFullOutput { id, fence, from: 3, asker: Asker::Node },
     ]
 }
 
@@ -76,7 +85,7 @@ fn listing() -> String {
     requests.extend(reads_of_jobs().into_iter().map(stale));
     let mut replies: Vec<_> = requests.iter().map(|it| from_image::answer(&machine, it)).collect();
     requests.extend(other_reads());
-    replies.push(Reply::Health { status: Box::default(), findings: Vec::new() });
+    replies.push(Reply::ClusterStatus(Box::default(), Some(Vec::new())));
 
     let mut text = String::new();
     let mut add = |frame: Frame| {
@@ -99,4 +108,14 @@ fn listing() -> String {
 fn reads_keep_their_bytes() {
     let (found, pinned) = (listing(), include_str!("reads.txt"));
     assert_eq!(found.lines().collect::<Vec<_>>(), pinned.lines().collect::<Vec<_>>());
+}
+
+#[test]
+fn state_is_sent_as_the_status_so_that_older_nodes_reject_it() {
+    let (status, state) = (Some(Status::Pending), Some(State::Retrying));
+    let request = Request::ListJobs(Box::new(Filter { status, state, ..Filter::default() }));
+    let frame = request.to_frame(1);
+    assert!(frame.body.starts_with(b"\x85\xa6status\xa8retrying"), "{frame:?}");
+    assert!(request.level() > Level(13));
+    assert_eq!(Request::from_frame(&frame), Ok(request));
 }

@@ -63,8 +63,8 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         id: job(),
         fence: Some(Fence(53_248)),
         from: 4096,
-        over: false,
         wait_ms: 10_000,
+        ..ReadOutput::default()
     };
     let live = Output {
         status: Status::Running,
@@ -95,7 +95,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         ("OUTPUT: elsewhere", 66, Any::Reply(Reply::Output(Box::new(elsewhere)))),
         ("LIST_JOBS with more filters", 62, Any::Request(Request::ListJobs(Box::new(filter)))),
         ("JOBS that goes on elsewhere", 62, Any::Reply(page)),
-        ("GET_JOB: stale", 63, at(Consistency::Stale, Request::GetJob { id: job() })),
+        ("GET_JOB: stale", 63, at(Consistency::Stale, Request::get_job(job()))),
         (
             "LIST_WORKERS: from an entry on",
             64,

@@ -43,6 +43,7 @@ use raftq::wire::message::{
 use raftq::wire::peer::PeerMessage;
 use raftq::wire::peer::bulk::BulkMessage;
 use raftq::wire::peer::repair::RepairMessage;
+use raftq::wire::reads::{Findings, Viewpoint};
 use tokio_util::codec::Encoder;
 
 /// A message of any kind.
@@ -159,6 +160,7 @@ fn view(id: JobId, status: Status) -> JobView {
         past: Vec::new(),
         body: None,
         layout: Layout::NONE,
+        record: None,
     }
 }
 
@@ -356,7 +358,7 @@ fn clients() -> Vec<(&'static str, u32, Any)> {
                 Err(Refusal::new(Code::AlreadyExists, "other content")),
             ])),
         ),
-        ("GET_JOB", 4, Any::Request(Request::GetJob { id: job() })),
+        ("GET_JOB", 4, Any::Request(Request::get_job(job()))),
         (
             "JOB",
             4,
@@ -693,33 +695,40 @@ fn views() -> Vec<(&'static str, u32, Any)> {
                 intake: Intake::Open,
             }])),
         ),
-        ("GET_CLUSTER_STATUS", 10, Any::Request(Request::GetClusterStatus { local: false })),
+        (
+            "GET_CLUSTER_STATUS",
+            10,
+            Any::Request(Request::GetClusterStatus(Viewpoint::Leader, Findings::Omit)),
+        ),
         (
             "CLUSTER_STATUS",
             10,
-            Any::Reply(Reply::ClusterStatus(Box::new(ClusterStatus {
-                cluster_id: cluster(),
-                node: NodeId(2),
-                from_leader: true,
-                term: Term(7),
-                leader: Some(NodeId(2)),
-                commit_index: Index(130),
-                nodes: vec![NodeStatus {
-                    id: NodeId(1),
-                    addr: "127.0.0.1:7101".into(),
-                    role: "follower".into(),
-                    is_alive: true,
-                    match_index: Index(130),
-                    applied_index: Index(129),
-                    digest_index: Index(128),
-                    digest: "00112233445566778899aabbccddeeff".into(),
-                }],
-                level: raftq::types::Level::FIRST,
-                level_max: raftq::types::Level::INTERRUPTIONS,
-                level_is_held: false,
-                level_waits_for: vec![NodeId(1)],
-                ..ClusterStatus::default()
-            }))),
+            Any::Reply(Reply::ClusterStatus(
+                Box::new(ClusterStatus {
+                    cluster_id: cluster(),
+                    node: NodeId(2),
+                    from_leader: true,
+                    term: Term(7),
+                    leader: Some(NodeId(2)),
+                    commit_index: Index(130),
+                    nodes: vec![NodeStatus {
+                        id: NodeId(1),
+                        addr: "127.0.0.1:7101".into(),
+                        role: "follower".into(),
+                        is_alive: true,
+                        match_index: Index(130),
+                        applied_index: Index(129),
+                        digest_index: Index(128),
+                        digest: "00112233445566778899aabbccddeeff".into(),
+                    }],
+                    level: raftq::types::Level::FIRST,
+                    level_max: raftq::types::Level::INTERRUPTIONS,
+                    level_is_held: false,
+                    level_waits_for: vec![NodeId(1)],
+                    ..ClusterStatus::default()
+                }),
+                None,
+            )),
         ),
         ("LIST_LOG", 11, Any::Request(Request::ListLog { from: Index(120), limit: 1 })),
         (

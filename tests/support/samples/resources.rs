@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftq::types::{Fence, JobId, QueueName, WorkerId};
 use raftq::wire::message::{Reply, Request};
+use raftq::wire::output::Asker;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -41,7 +42,8 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         need: private(json!({"gpu": 4})),
     };
     let warning = Some("the largest has gpu=2".into());
-    let read = Request::ReadFullOutput { id, fence: Some(fence), from: 69_997, relayed: false };
+    let read =
+        Request::ReadFullOutput { id, fence: Some(fence), from: 69_997, asker: Asker::Client };
     let output = Output {
         status: "completed",
         attempt: 1,

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::jobs::declarations::{DeclarationReport, Declarations, DeclareMode};
+use raftq::jobs::filter::{Filter, Order};
 use raftq::jobs::job::Body;
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
@@ -11,6 +12,10 @@ use serde_json::{Value, json};
 
 use super::bulk::private;
 use super::{Any, job};
+
+fn list_by_submission(filter: Filter) -> Request {
+    Request::ListJobs(Box::new(Filter { order: Order::Submission, ..filter }))
+}
 
 #[derive(Serialize)]
 struct Wait {
@@ -66,7 +71,7 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     };
     let receipt = json!({"status": "pending", "duplicate": false});
     let owners = json!({"enabled": true, "caller": "alice", "is_admin": false});
-    let list = Request::ListOwnedJobs { owner: private("alice"), filter: Box::default() };
+    let list = list_by_submission(Filter { owner: Some(private("alice")), ..Filter::default() });
     let (queue, group, change) = (private("mail"), private("acme"), private(json!({"limit": 5})));
     let exception = Request::ChangeGroupException { queue, group, change };
     let mut all = vec![
@@ -98,11 +103,10 @@ fn signal_queues() -> Vec<(&'static str, u32, Any)> {
     };
     let replace =
         Request::ReplaceSignal { id, name, value: "2".into(), json: true, key: Some(key) };
-    let list = Request::ListWaitingJobs {
-        wait: private(json!({"kind": "signal", "signal": "say"})),
-        owner: None,
-        filter: Box::default(),
-    };
+    let list = list_by_submission(Filter {
+        wait: Some(private(json!({"kind": "signal", "signal": "say"}))),
+        ..Filter::default()
+    });
     let page = json!({"jobs": [], "counts": {"waiting": 3, "sleeping": 1}});
     let note = Request::NoteWaitError { job: id, fence: Fence(53_248), error: "used twice".into() };
     vec![

@@ -309,9 +309,7 @@ fn cluster(from_leader: bool, digests: [&str; 2]) -> ClusterStatus {
 
 fn node_of(status: ClusterStatus) -> FakeNode {
     FakeNode::new(move |request| match request {
-        Request::GetClusterStatus { .. } | Request::GetHealth { .. } => {
-            Some(Reply::ClusterStatus(Box::new(status.clone())))
-        }
+        Request::GetClusterStatus(..) => Some(Reply::ClusterStatus(Box::new(status.clone()), None)),
         _ => None,
     })
 }

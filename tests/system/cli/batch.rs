@@ -28,7 +28,7 @@ fn node() -> FakeNode {
         Request::CloseBatch { .. } => {
             Some(Reply::Refused(Refusal::failed_precondition("the job is no callback of a batch")))
         }
-        Request::GetJob { id: ID } => Some(Reply::Job(Box::new(JobView {
+        Request::GetJob { id: ID, .. } => Some(Reply::Job(Box::new(JobView {
             members: Some(members()),
             worker: None,
             fence: None,
@@ -36,7 +36,7 @@ fn node() -> FakeNode {
             options: Options::shared(Options { hold: true, ..Options::default() }),
             ..job(ID, Status::Pending)
         }))),
-        Request::GetJob { id } => Some(Reply::Job(Box::new(JobView {
+        Request::GetJob { id, .. } => Some(Reply::Job(Box::new(JobView {
             waits_for: 1,
             worker: None,
             fence: None,

@@ -42,7 +42,7 @@ fn node() -> FakeNode {
         Request::WaitJobs { ids, wait_ms: 0 } => {
             Some(Reply::Waited(ids.iter().map(view).collect()))
         }
-        Request::GetJob { id } => Some(match view(id) {
+        Request::GetJob { id, .. } => Some(match view(id) {
             Ok(job) => Reply::Job(Box::new(job)),
             Err(refusal) => Reply::Refused(refusal),
         }),

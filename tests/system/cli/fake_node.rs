@@ -4,13 +4,13 @@ use std::process::{Command, Output, Stdio};
 
 use bytes::Bytes;
 use raftq::jobs::change::Position;
-use raftq::jobs::job::record::JobRecord;
 use raftq::jobs::job::{Body, JobView, NewJob, Status};
 use raftq::jobs::output_layout::Layout;
 use raftq::queue::machine::Machine;
 use raftq::replica::reads::from_image;
 use raftq::types::{Fence, Index, JobId, Level, Millis, NodeId, QueueName, WorkerId};
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted, Watched};
+use raftq::wire::reads::Detail;
 
 use crate::support::binary::raftq_binary;
 use crate::support::harness::write_stdin;
@@ -108,15 +108,20 @@ fn answer_with_record(
 ) -> Option<Reply> {
     fn into_record(reply: Reply) -> Reply {
         match reply {
-            Reply::Job(job) => Reply::JobRecord(Box::new(JobRecord::from_view(*job))),
+            Reply::Job(job) => {
+                Reply::Job(Box::new(JobView { record: Some(Box::default()), ..*job }))
+            }
             Reply::ReadAt { index, reply } => {
                 Reply::ReadAt { index, reply: Box::new(into_record(*reply)) }
             }
             other => other,
         }
     }
-    let &Request::GetJobRecord { id, .. } = request.plain() else { return answer(request) };
-    let read = Request::GetJob { id };
+    let &Request::GetJob { id, detail: Detail::Record | Detail::Checkpoints } = request.plain()
+    else {
+        return answer(request);
+    };
+    let read = Request::get_job(id);
     let read = match *request {
         Request::ReadAt { consistency, .. } => {
             Request::ReadAt { consistency, read: Box::new(read) }
@@ -155,6 +160,7 @@ pub(crate) fn job(id: JobId, status: Status) -> JobView {
         past: Vec::new(),
         body: Some(Body::Command(vec!["echo".into(), "a b".into()])),
         layout: Layout::NONE,
+        record: None,
     }
 }
 
@@ -180,7 +186,7 @@ pub(crate) fn node_that_ends_jobs_as(status: Status) -> FakeNode {
         Request::CancelJobs { ids } => {
             Some(Reply::Cancelled(ids.iter().map(|_| Ok(status)).collect()))
         }
-        Request::GetJob { id } => Some(Reply::Job(Box::new(job(*id, status)))),
+        Request::GetJob { id, .. } => Some(Reply::Job(Box::new(job(*id, status)))),
         other => Some(Reply::Refused(Refusal::new(Code::Internal, format!("{other:?}")))),
     })
 }

@@ -147,7 +147,6 @@ fn common_command_mistakes_get_a_tip() {
         ("raftq log 1234abcd", "raftq logs ID"),
         ("raftq log -f 1234abcd", "raftq logs ID"),
         ("raftq list --task charge", "--meta task=NAME"),
-        ("raftq list --status retrying", "--status pending"),
         ("raftq sumbit", "'submit'"),
     ] {
         assert_only_tip(line, advice);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use raftq::CallOptions;
 use raftq::blocking::Client;
 use raftq::wire::message::Request;
+use raftq::wire::reads::Detail;
 use serde_json::Value;
 
 use super::fake_node::FakeNode;
@@ -99,17 +100,17 @@ fn plain_get_downloads_no_checkpoints() {
     let id = start(&cluster, "1m");
     finish(&cluster, &id);
     let client = Client::from(raftq::Client::builder().seeds([cluster.addr(1)]).build().unwrap());
-    let bytes = |checkpoints| {
-        let read = Request::GetJobRecord { id: id.parse().unwrap(), checkpoints };
+    let bytes = |detail| {
+        let read = Request::GetJob { id: id.parse().unwrap(), detail };
         let reply = client.call(read, CallOptions::timeout(Duration::from_secs(30))).unwrap();
         reply.to_frame(0).body.len()
     };
-    assert!(bytes(false) < bytes(true));
+    assert!(bytes(Detail::Record) < bytes(Detail::Checkpoints));
 
     let node = FakeNode::unassisted(move |request| {
         client.call(request.clone(), CallOptions::timeout(Duration::from_secs(30))).ok()
     });
     assert!(node.raftq(&["get", &id]).status.success());
-    let read = Request::GetJobRecord { id: id.parse().unwrap(), checkpoints: false };
+    let read = Request::GetJob { id: id.parse().unwrap(), detail: Detail::Record };
     assert_eq!(node.received(), [read]);
 }

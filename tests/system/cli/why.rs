@@ -107,7 +107,7 @@ fn why_subcommand_exits_with_3_for_an_unknown_job() {
 fn reads_send_the_consistency_level_and_report_the_log_index() {
     let node = FakeNode::new(|request| {
         let reply = match request.plain() {
-            Request::GetJob { id } => Reply::Job(Box::new(job(*id, Status::Running))),
+            Request::GetJob { id, .. } => Reply::Job(Box::new(job(*id, Status::Running))),
             Request::ListJobs(_) => {
                 Reply::Jobs { jobs: vec![job(ID, Status::Running)], more: false, after: None }
             }

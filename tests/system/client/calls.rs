@@ -79,6 +79,7 @@ fn view(id: JobId, status: Status) -> JobView {
         past: Vec::new(),
         body: None,
         layout: Layout::NONE,
+        record: None,
     }
 }
 
@@ -406,7 +407,7 @@ fn late_response_is_dropped_and_the_connection_stays_open() {
     let mut held: Option<u32> = None;
     let seen = node.serve(move |line, corr, request| match (held.take(), request) {
         (None, Request::GetJob { .. }) => held = Some(corr),
-        (Some(late), Request::GetJob { id }) => {
+        (Some(late), Request::GetJob { id, .. }) => {
             // Send the response to the abandoned request, then an unsolicited response.
             line.reply(late, Reply::Job(Box::new(view(JobId([1; 16]), Status::Failed))));
             line.reply(12_345, Reply::Pong);
@@ -745,7 +746,7 @@ fn resent_transfer_succeeds_only_if_its_target_has_become_the_leader() {
                 Reply::Refused(lost.take().unwrap_or_else(|| Refusal::failed_precondition("no")))
             } else {
                 let leader = Some(NodeId(leader));
-                Reply::ClusterStatus(Box::new(ClusterStatus { leader, ..status(true, 2) }))
+                Reply::ClusterStatus(Box::new(ClusterStatus { leader, ..status(true, 2) }), None)
             };
             line.reply(corr, reply);
         });
@@ -755,7 +756,7 @@ fn resent_transfer_succeeds_only_if_its_target_has_become_the_leader() {
 }
 
 fn reply_with_status(view: ClusterStatus) -> impl FnMut(&ScriptedConnection, u32, Request) + Send {
-    move |line, corr, _| line.reply(corr, Reply::ClusterStatus(Box::new(view.clone())))
+    move |line, corr, _| line.reply(corr, Reply::ClusterStatus(Box::new(view.clone()), None))
 }
 
 #[test]

@@ -58,7 +58,7 @@ fn flip(cluster: &Cluster, node: usize, prefix: &str, number: usize) -> bool {
 
 /// Reads a payload from one node's own copy.
 pub(super) fn read(cluster: &Cluster, node: usize, id: JobId) -> Result<Body, Code> {
-    let read = Box::new(Request::GetJob { id });
+    let read = Box::new(Request::get_job(id));
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     let mut guest = RawConnection::client(cluster.addr(node));
     std::io::Write::write_all(&mut guest.stream, &encoded(&request.to_frame(1))).unwrap();

@@ -10,6 +10,7 @@ use raftq::types::QueueName;
 use raftq::wire::frame::PREAMBLE;
 use raftq::wire::hello::Hello;
 use raftq::wire::message::{Code, Reply, Request};
+use raftq::wire::reads::{Findings, Viewpoint};
 
 use crate::support::gate::{self, Gate};
 use crate::support::harness::{Cluster, until};
@@ -125,12 +126,12 @@ fn waiting_requests_are_refused(cluster: &Cluster, node: usize) {
     assert_eq!(local.read(&mut [0]).unwrap(), 0, "the local socket closes the connection");
 
     assert_eq!(get_unknown_path(&mut idle_http), 404, "a new request on an idle connection");
-    let status = Request::GetClusterStatus { local: true };
+    let status = Request::GetClusterStatus(Viewpoint::Local, Findings::Omit);
     idle_frames.stream.write_all(&encoded(&status.to_frame(1))).unwrap();
-    assert!(matches!(idle_frames.reply(), Some((1, Reply::ClusterStatus(_)))));
+    assert!(matches!(idle_frames.reply(), Some((1, Reply::ClusterStatus(_, _)))));
     until("the refused connection is served again", || {
         frames.stream.write_all(&encoded(&status.to_frame(1))).unwrap();
-        matches!(frames.reply(), Some((1, Reply::ClusterStatus(_)))).then_some(())
+        matches!(frames.reply(), Some((1, Reply::ClusterStatus(_, _)))).then_some(())
     });
     assert_never_paused(cluster, node);
 }

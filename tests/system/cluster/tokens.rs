@@ -48,7 +48,7 @@ fn job_outside_the_token_scope_reads_as_not_found() {
         for request in [
             Request::ReadOutput(ReadOutput { id, wait_ms: 30_000, ..ReadOutput::default() }),
             Request::WaitJobs { ids: vec![id], wait_ms: 30_000 },
-            Request::GetJob { id },
+            Request::get_job(id),
             Request::WhyJob { id },
         ] {
             let options = CallOptions::timeout(std::time::Duration::from_secs(20));

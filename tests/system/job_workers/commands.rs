@@ -192,7 +192,7 @@ fn job_token_covers_only_its_attempt_and_inputs() {
     assert!(cluster.ok(&["get", &job]).contains("half"));
     let value = |name| env.lines().find_map(|line| line.strip_prefix(name)).unwrap();
     let (addr, job_token) = (value("RAFTQ_JOB_ADDR="), value("RAFTQ_JOB_TOKEN="));
-    let get = |id: &str| Request::GetJob { id: id.parse().unwrap() };
+    let get = |id: &str| Request::get_job(id.parse().unwrap());
     let code = |addr, token, request| ask(addr, token, request).err();
     assert_eq!(code(addr, job_token, get(&job)), None);
     let cancel = Request::CancelJobs { ids: vec![job.parse().unwrap()] };
@@ -223,8 +223,8 @@ fn another_token_cannot_act_for_a_worker() {
         Request::ReadAsAttempt { job: id, fence, kind: frame.kind, body: frame.body, wait_ms: 0 }
     };
     let code = |token, request| ask(cluster.addr(1), token, request).err();
-    assert_eq!(code(&own, enclose(Request::GetJob { id })), None);
-    assert_eq!(code(&other, enclose(Request::GetJob { id })), Some(Code::StaleFence));
+    assert_eq!(code(&own, enclose(Request::get_job(id))), None);
+    assert_eq!(code(&other, enclose(Request::get_job(id))), Some(Code::StaleFence));
     for request in [Request::CancelJobs { ids: vec![id] }, Request::ListWorkers] {
         assert_eq!(code(&own, enclose(request)), Some(Code::PermissionDenied));
     }
@@ -250,7 +250,7 @@ fn another_token_cannot_act_for_a_worker() {
     assert_eq!(denied.exit_code(), Some(7));
     let _rival = Process::start(&cluster, "r.log", &args, &[("RAFTQ_TOKEN", &other)]);
     until("the name is taken", || has_state("live"));
-    assert_eq!(code(&other, enclose(Request::GetJob { id })), Some(Code::StaleFence));
+    assert_eq!(code(&other, enclose(Request::get_job(id))), Some(Code::StaleFence));
 }
 
 #[test]

@@ -156,7 +156,8 @@ fn output_and_usage_have_the_access_rules_of_their_job() {
     let id = finished(&cluster, &["--queue", "secret"], "seq 20000").parse().unwrap();
     let reader = |queue| add_token(&cluster, queue, &["--role", "reader", "--queue", queue]);
     let (own, other, worker) = (reader("secret"), reader("other"), worker_token(&cluster, "w"));
-    let read = |relayed| Request::ReadFullOutput { id, fence: None, from: 0, relayed };
+    let read =
+        |relayed: bool| Request::ReadFullOutput { id, fence: None, from: 0, asker: relayed.into() };
     for addr in cluster.ids().into_iter().map(|node| cluster.addr(node)) {
         until("the node knows the tokens", || {
             (ask(addr, &worker, read(false)).err() == Some(Code::PermissionDenied)).then_some(())

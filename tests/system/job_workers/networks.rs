@@ -13,7 +13,7 @@ use async_std::task::block_on;
 use raftq::types::{Incarnation, NodeId, Term, WorkerId};
 use raftq::watch::Heard;
 use raftq::wire::message::{Code, Reply, Request};
-use raftq::wire::output::ReadOutput;
+use raftq::wire::output::{Asker, ReadOutput, ServedBy};
 use raftq::{CallOptions, Client, Job};
 use socket2::SockRef;
 
@@ -108,7 +108,7 @@ fn every_node_relays_full_output_with_tls() {
     cluster.ok(&["wait", &id]);
     let token = add_token(&cluster, "reader", &["--role", "reader"]);
     let id = id.parse().unwrap();
-    let read = Request::ReadFullOutput { id, fence: None, from: 0, relayed: false };
+    let read = Request::ReadFullOutput { id, fence: None, from: 0, asker: Asker::Client };
     for node in cluster.ids() {
         let reply = until("the node relays", || ask(cluster.addr(node), &token, read.clone()).ok());
         assert!(String::from_utf8_lossy(&reply.to_frame(0).body).contains(&numbers(1000)));
@@ -129,14 +129,17 @@ fn follower_does_not_forward_output_reads_outside_the_token_scope() {
     let cluster = cluster_behind_names("relay queues");
     let id = submit(&cluster, &[], "echo secret");
     cluster.ok(&["wait", &id]);
-    let read =
-        ReadOutput { id: id.parse().unwrap(), fence: None, from: 0, over: false, wait_ms: 0 };
+    let read = ReadOutput {
+        id: id.parse().unwrap(),
+        served_by: ServedBy::Leader,
+        ..ReadOutput::default()
+    };
     for (queue, expected) in [("default", None), ("mail", Some(Code::NotFound))] {
         let token = add_token(&cluster, queue, &["--role", "reader", "--queue", queue]);
         for node in cluster.ids() {
             let builder = Client::builder().seeds([cluster.addr(node)]).token(&token);
             let client = builder.look_up(|_| Err(io::Error::other("outside"))).build().unwrap();
-            let request = Request::ReadOutputAtLeader(read.clone());
+            let request = Request::ReadOutput(read.clone());
             let reply = block_on(client.call(request, CallOptions::timeout(WAIT_TIMEOUT)));
             assert_eq!(reply.err().map(|error| error.refusal().unwrap().code), expected);
         }

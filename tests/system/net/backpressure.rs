@@ -67,7 +67,7 @@ fn worker_requests_cancels_and_reads_bypass_pending_proposals() {
     }
     client.send(301, &Request::CancelJobs { ids: vec![job(1).id] });
     node.control();
-    client.send(302, &Request::GetJob { id: job(1).id });
+    client.send(302, &Request::get_job(job(1).id));
     node.read();
     assert_submit_is_rejected(&mut client);
 }

@@ -26,7 +26,7 @@ fn accepted_response(number: u32) -> Answer {
 
 /// Sends a small request and returns its reply handle.
 fn send_request(node: &Node, client: &mut Client, corr: u32) -> ReplyTo {
-    client.send(corr, &Request::GetJob { id: JobId::default() });
+    client.send(corr, &Request::get_job(JobId::default()));
     waiter(node.read())
 }
 

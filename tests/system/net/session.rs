@@ -16,6 +16,7 @@ use raftq::types::{Incarnation, JobId, NodeId, WorkerId};
 use raftq::wire::frame::{Frame, IGNORABLE};
 use raftq::wire::hello::IN_FLIGHT_MAX;
 use raftq::wire::message::{Code, Refusal, Reply, Request, Submitted};
+use raftq::wire::reads::{Findings, Viewpoint};
 
 use crate::support::net_client::{Client, encoded, job, payload};
 use crate::support::net_node::{LONG, Node, Plan, clock_now, hint, until, waiter};
@@ -120,7 +121,7 @@ fn full_proposal_queue_rejects_submits_but_not_reports_or_reads() {
     assert_eq!((corr, refusal.code, refusal.unknown), (1, Code::ResourceExhausted, false));
     assert!(refusal.retry_after_ms.is_some());
     client.send(2, &heartbeat());
-    client.send(3, &Request::GetJob { id: job(1).id });
+    client.send(3, &Request::get_job(job(1).id));
     let report = node.outlets.reports.recv_timeout(LONG).expect("the heartbeat");
     waiter(report).answer(
         Reply::HeartbeatAck {
@@ -184,14 +185,14 @@ fn leaderless_or_stopping_node_is_unavailable_immediately() {
         view.leads = false;
         view.leader = None;
     });
-    let confirmed = Request::GetClusterStatus { local: false };
-    let read = Request::GetJob { id: job(1).id };
+    let confirmed = Request::GetClusterStatus(Viewpoint::Leader, Findings::Omit);
+    let read = Request::get_job(job(1).id);
     for request in [Request::SubmitJob(job(1)), read, heartbeat(), confirmed] {
         client.send(2, &request);
         let (_, refusal) = client.refusal();
         assert_eq!((refusal.code, refusal.unknown), (Code::Unavailable, false), "{request:?}");
     }
-    client.send(3, &Request::GetClusterStatus { local: true });
+    client.send(3, &Request::GetClusterStatus(Viewpoint::Local, Findings::Omit));
     assert!(matches!(node.read(), Ask::Request { .. }), "its own view is told without a leader");
 }
 
@@ -242,7 +243,7 @@ fn wait_time_extends_the_request_timeout() {
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
     client.send(1, &Request::WaitJobs { ids: vec![job(1).id], wait_ms: 3000 });
-    client.send(2, &Request::GetJob { id: job(1).id });
+    client.send(2, &Request::get_job(job(1).id));
     assert_eq!(client.refusal().0, 2, "the plain read first");
     let (corr, refusal) = client.refusal();
     assert_eq!((corr, refusal.code, refusal.unknown), (1, Code::DeadlineExceeded, false));
@@ -263,7 +264,7 @@ fn half_closed_client_gets_every_response() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
     client.send(1, &Request::SubmitJob(job(1)));
-    client.send(2, &Request::GetJob { id: job(1).id });
+    client.send(2, &Request::get_job(job(1).id));
     client.close_sending();
     let (submit, read) = (waiter(node.proposal()), waiter(node.read()));
     read.answer(Refusal::not_found("no").into());
@@ -293,7 +294,7 @@ fn unknown_frames_are_rejected_or_skipped() {
 fn request_above_the_in_flight_limit_is_rejected() {
     let node = Node::start();
     let mut client = Client::connect(node.addr);
-    let request = Request::GetJob { id: JobId::default() };
+    let request = Request::get_job(JobId::default());
     let held = std::thread::scope(|scope| {
         let reads = &node.outlets.reads;
         let holding = scope.spawn(move || {
@@ -330,7 +331,7 @@ fn non_reading_client_is_disconnected() {
     let node = Plan { patience, ..Plan::default() }.start();
     let mut client = Client::connect(node.addr);
     for corr in 0..24 {
-        client.send(corr, &Request::GetJob { id: job(1).id });
+        client.send(corr, &Request::get_job(job(1).id));
     }
     let view = raftq::jobs::job::JobView {
         id: job(1).id,
@@ -356,6 +357,7 @@ fn non_reading_client_is_disconnected() {
         past: Vec::new(),
         body: Some(payload(1, 1 << 20).body),
         layout: Layout::NONE,
+        record: None,
     };
     for _ in 0..24 {
         waiter(node.read()).answer(Reply::Job(Box::new(view.clone())).into());

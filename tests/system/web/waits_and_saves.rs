@@ -2,12 +2,14 @@
 
 use std::time::UNIX_EPOCH;
 
+use raftq::{Code, Filter, State, Status};
 use serde_json::{Value, json};
 
 use super::heartbeats::Heartbeats;
 use super::pages::{post, rows};
 use crate::support::harness::{Cluster, until};
 use crate::support::http::{call, get, leader_metrics, request};
+use crate::support::probe::add_token;
 
 const DAY_MS: u64 = 86_400_000;
 
@@ -408,4 +410,80 @@ fn parent_is_listed_as_waiting_but_not_as_an_approval() {
     cluster.ok(&["cancel", child]);
     assert_eq!(wait(&rig.reserve(&id))["child_status"], "cancelled");
     assert_parents(0);
+}
+
+/// Puts one job of the queue `q` into each state that divides `pending`.
+fn job_in_each_pending_state(rig: &Rig) -> [(&'static str, String); 6] {
+    let submit = |mut job: Value| -> String {
+        (job["queue"], job["payload"]) = (json!("q"), json!("x"));
+        rig.post("jobs", &job)["id"].as_str().unwrap().into()
+    };
+    let retrying = submit(json!({"retries": 1, "backoff": "1h"}));
+    rig.fail(&retrying, &rig.reserve(&retrying));
+    let [waiting, sleeping] = [false, true].map(|sleep| {
+        let id = rig.submit();
+        let fence = rig.reserve(&id);
+        rig.wait_for(&id, &fence, "it", sleep);
+        rig.fail(&id, &fence);
+        id
+    });
+    rig.cluster.ok(&["queue", "pause", "q"]);
+    let ready = rig.submit();
+    [
+        ("blocked", submit(json!({"after": [ready]}))),
+        ("scheduled", submit(json!({"in": "1h"}))),
+        ("ready", ready),
+        ("retrying", retrying),
+        ("waiting", waiting),
+        ("sleeping", sleeping),
+    ]
+}
+
+#[test]
+fn every_interface_lists_the_states_of_pending_jobs() {
+    let rig = Rig::start("web states");
+    let (cluster, addr) = (&rig.cluster, rig.cluster.addr(1));
+    let jobs = job_in_each_pending_state(&rig);
+    let token = add_token(cluster, "ann", &["--role", "reader", "--queue", "q"]);
+    let client = raftq::Client::builder().seeds([addr]).token(&token).build().unwrap();
+    let client = raftq::blocking::Client::from(client);
+    let bearer = format!("Authorization: Bearer {token}");
+    let http =
+        |query: String| request(addr, "GET", &format!("/api/v1/jobs?{query}"), &[&bearer], "");
+    for (word, id) in &jobs {
+        let filter = Filter { state: word.parse().ok(), ..Filter::default() };
+        let of = |queue: &str| client.list(Filter { queue: queue.parse().ok(), ..filter.clone() });
+        // The page redirects these two words to a parameter of its own.
+        let page_query = match *word {
+            "waiting" => "wait=signal".to_owned(),
+            "sleeping" => "wait=sleep".to_owned(),
+            _ => format!("status={word}"),
+        };
+        let answers = [
+            cluster.ok(&["list", "--status", word]),
+            cluster.text(1, &format!("jobs status={word}\n")),
+            rig.page(&format!("/jobs?{page_query}")),
+            http(format!("queue=q&status={word}")).text(),
+            of("q").unwrap().0.iter().map(|job| job.id.to_string()).collect(),
+        ];
+        // A blocked job's options name its prerequisite.
+        let is_named = |other: &str| *word == "blocked" && other == "ready";
+        for answer in answers {
+            let listed = jobs.iter().filter(|it| answer.contains(&it.1) && !is_named(it.0));
+            assert_eq!(listed.map(|it| &it.1).collect::<Vec<_>>(), [id], "{word}: {answer}");
+        }
+        // A token for one queue must name that queue, even for the members of a batch.
+        let members = Filter { batch: id.parse().ok(), ..filter.clone() };
+        for denied in [of("other"), client.list(filter.clone()), client.list(members)] {
+            assert_eq!(denied.unwrap_err().refusal().unwrap().code, Code::PermissionDenied);
+        }
+        for rest in ["", "&queue=other", &format!("&batch={id}")] {
+            assert_eq!(http(format!("status={word}{rest}")).status, 403, "{word}{rest}");
+        }
+    }
+    assert_eq!(http("queue=q&status=retrying&signal=it".into()).status, 400);
+    assert_eq!(http("queue=q&status=late".into()).status, 400);
+    let (status, state) = (Some(Status::Failed), Some(State::Ready));
+    let contradiction = client.list(Filter { status, state, ..Filter::default() });
+    assert!(matches!(contradiction, Err(raftq::Error::Invalid(_))), "{contradiction:?}");
 }

@@ -165,7 +165,8 @@ def parser() -> argparse.ArgumentParser:
     for verb, text in (("wait", "wait for jobs to finish"), ("cancel", "cancel jobs")):
         verbs.add_parser(verb, parents=[common], help=text).add_argument("ids", metavar="ID", nargs="+")
     listing = verbs.add_parser("list", parents=[common], help="jobs in ascending order of id")
-    listing.add_argument("--status", choices=("pending", "running") + FINAL)
+    listing.add_argument("--status", choices=("pending", "running") + FINAL + (
+        "ready", "scheduled", "waiting", "sleeping", "retrying", "blocked"))
     listing.add_argument("--queue")
     listing.add_argument("--group", metavar="NAME")
     listing.add_argument("--limit", type=int, default=100, metavar="N")

@@ -39,7 +39,7 @@ use crate::wire::message::{
     ClusterStatus, Filter, LogLine, QueueChanged, QueueView, Refusal, Reply, Request, Submitted,
     WorkerView,
 };
-use crate::wire::reads::{Consistency, told_index};
+use crate::wire::reads::{Consistency, Findings, told_index};
 
 /// Default timeout of one request, including retries.
 pub const REQUEST_TIME: Duration = Duration::from_secs(10);
@@ -169,7 +169,7 @@ impl Session {
     /// Fetches a job for a notice. Returns `None` if the request takes longer than `limit`.
     #[must_use]
     pub fn get_within(&self, id: JobId, limit: Duration) -> Option<JobView> {
-        match self.client.call(Request::GetJob { id }, CallOptions::timeout(limit)) {
+        match self.client.call(Request::get_job(id), CallOptions::timeout(limit)) {
             Ok(Reply::Job(job)) => Some(*job),
             Ok(_) | Err(_) => None,
         }
@@ -389,7 +389,7 @@ impl Session {
         let limit = limit.filter(|limit| *limit < self.timeout.unwrap_or(REQUEST_TIME));
         let own = limit.map(|limit| Self::build_client(&self.target, limit)).transpose()?;
         let client = own.as_ref().unwrap_or(&self.client).as_async();
-        let health = client.cluster_health(true);
+        let health = client.cluster_health(Findings::Include);
         self.told(crate::tasks::block_on(health), Effect::Reads)
     }
 

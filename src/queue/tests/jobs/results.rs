@@ -8,10 +8,10 @@ use crate::jobs::command::{AddCron, Command, Limits, StatusUpdate, SubmitOutcome
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
 use crate::jobs::dependencies::inputs::{InputPage, ReadInputs};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
+use crate::jobs::filter::Filter;
 use crate::jobs::job::{Body, JobView, NewJob, Status, Verdict};
 use crate::jobs::options::Options;
 use crate::jobs::queue_rules::{QueueChange, Retain};
-use crate::queue::query::list::Filter;
 use crate::queue::tests::builders::{command, command_with, id, verdict};
 use crate::queue::tests::crons::cron;
 use crate::queue::tests::rig::Rig;

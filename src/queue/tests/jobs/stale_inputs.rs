@@ -56,7 +56,7 @@ fn rerun_input_successfully(rig: &mut Rig) {
 }
 
 fn reader_has_stale_inputs(rig: &Rig) -> bool {
-    rig.machine.job_record(id(READER)).unwrap().stale_inputs
+    rig.machine.view_with_record(id(READER)).unwrap().record().stale_inputs
 }
 
 fn assert_reader_needs_restart(rig: &mut Rig) {

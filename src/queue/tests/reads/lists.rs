@@ -1,11 +1,11 @@
 //! Pages of jobs.
 
 use crate::jobs::command::{Command, StatusUpdate};
+use crate::jobs::filter::{Filter, Order};
 use crate::jobs::job::{NewJob, OUTPUT_BYTES_MAX, Status, Verdict};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::output_layout::Layout;
-use crate::jobs::text_search::Text;
-use crate::queue::query::list::{Filter, LIST_BYTES_MAX, LOOKED_MAX};
+use crate::queue::query::list::{LIST_BYTES_MAX, LOOKED_MAX};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{command, id, pair, payload, queue, update, worker};
 use crate::queue::tests::rig::Rig;
@@ -18,7 +18,7 @@ fn page(rig: &Rig, filter: &Filter) -> (Vec<JobId>, bool) {
 }
 
 fn unfiltered() -> Filter {
-    Filter { limit: usize::MAX, ..Filter::default() }
+    Filter { limit: u32::MAX, ..Filter::default() }
 }
 
 #[test]
@@ -101,12 +101,13 @@ fn list_page_with_large_outputs_ends_early() {
 }
 
 #[test]
-fn empty_queue_or_zero_limit_gives_an_empty_page() {
+fn zero_limit_means_100() {
     let mut rig = Rig::new();
     assert_eq!(page(&rig, &unfiltered()), (vec![], false));
-    rig.submit(command(1));
-    let none = Filter { limit: 0, ..Filter::default() };
-    assert_eq!(page(&rig, &none), (vec![], true));
+    for number in 1..=101 {
+        rig.submit(command(number));
+    }
+    assert_eq!(page(&rig, &Filter::default()), ((1..=100).map(id).collect(), true));
 }
 
 #[test]
@@ -128,15 +129,15 @@ fn list_finds_by_tag_text_and_time() {
     };
     assert_eq!(with(|it| it.tag = Tag::new("gpu").ok()), [id(3)]);
     assert_eq!(with(|it| it.tag = Tag::new("gp").ok()), []);
-    assert_eq!(with(|it| it.text = Some(Text::new("ECHO"))), [1, 2, 3, 4].map(id));
-    assert_eq!(with(|it| it.text = Some(Text::new("echo 2"))), [id(2)]);
-    assert_eq!(with(|it| it.since = Some(Millis(2_000))), [3, 4, 5].map(id));
-    assert_eq!(with(|it| it.until = Some(Millis(2_000))), [1, 2, 3].map(id));
+    assert_eq!(with(|it| it.text = Some("ECHO".into())), [1, 2, 3, 4].map(id));
+    assert_eq!(with(|it| it.text = Some("echo 2".into())), [id(2)]);
+    assert_eq!(with(|it| it.since_ms = Some(Millis(2_000))), [3, 4, 5].map(id));
+    assert_eq!(with(|it| it.until_ms = Some(Millis(2_000))), [1, 2, 3].map(id));
     assert_eq!(
-        with(|it| (it.since, it.until) = (Some(Millis(1_001)), Some(Millis(2_999)))),
+        with(|it| (it.since_ms, it.until_ms) = (Some(Millis(1_001)), Some(Millis(2_999)))),
         [id(3)]
     );
-    assert_eq!(with(|it| (it.text, it.status) = (Some(Text::new("x")), Some(Status::Failed))), []);
+    assert_eq!(with(|it| (it.text, it.status) = (Some("x".into()), Some(Status::Failed))), []);
 }
 
 /// A page scans a limited number of jobs, and the next page continues from there.
@@ -149,7 +150,7 @@ fn sparse_filter_returns_a_short_page_with_a_cursor() {
         rig.apply_unchecked(Command::SubmitJob(jobs));
     }
     let last = count - 1;
-    let text = Some(Text::new(&last.to_string()));
+    let text = Some(last.to_string());
     let mut filter = Filter { limit: 10, text, ..Filter::default() };
     let mut pages = Vec::new();
     loop {
@@ -200,8 +201,8 @@ fn all_pages(rig: &mut Rig, mut filter: Filter, between: impl Fn(&mut Rig, JobId
     }
 }
 
-fn newest_filter(limit: usize) -> Filter {
-    Filter { newest: true, by_submission: true, limit, ..Filter::default() }
+fn newest_filter(limit: u32) -> Filter {
+    Filter { newest: true, order: Order::Submission, limit, ..Filter::default() }
 }
 
 #[test]

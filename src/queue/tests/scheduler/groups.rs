@@ -1,13 +1,13 @@
 //! Turns, limits, rates and order of groups, and how `why` explains them.
 
 use crate::jobs::command::{Command, Limits, Outcome, QueueOutcome, Registration, SubmitOutcome};
+use crate::jobs::filter::Filter;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::next_step::{AttemptNote, Note};
 use crate::jobs::options::{Options, Tags};
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::jobs::reason::Reason;
-use crate::queue::query::list::Filter;
 use crate::queue::tests::builders::{
     command, id, pair, payload, queue, registration, tags, update,
 };

@@ -6,11 +6,11 @@ use proptest::prelude::*;
 
 use crate::collections;
 use crate::jobs::command::{Command, Outcome, Pair, Stamped};
+use crate::jobs::filter::Filter;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Serves, Status};
 use crate::queue::index::workers::{Load, WorkerState};
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::queue::scheduler::{Proposed, schedule};
 use crate::queue::tests::builders::{
     command, id, number, pair, payload, queue, registration, update,
@@ -218,7 +218,7 @@ fn oracle(
     };
     let spoken_for: Vec<JobId> = proposed.iter().flatten().map(|pair| pair.job).collect();
     proposed.iter().flatten().for_each(|pair| take(&mut taken, pair));
-    let filter = Filter { status: Some(Status::Pending), limit: usize::MAX, ..Default::default() };
+    let filter = Filter { status: Some(Status::Pending), limit: u32::MAX, ..Default::default() };
     let views = machine.list(&filter).0;
     let mut jobs: Vec<_> = views.iter().map(|view| machine.job(view.id).unwrap()).collect();
     jobs.retain(|job| !spoken_for.contains(&job.id));

@@ -16,7 +16,7 @@ use crate::queue::machine::Machine;
 use crate::types::{IdError, Index, JobId};
 use crate::web::pages::actions::{Confirmation, Outcome, require_field};
 use crate::web::pages::layout::PageContext;
-use crate::web::pages::search::{Budget, JobFilter, State, failure};
+use crate::web::pages::search::{Budget, Search, State, failure};
 use crate::web::pages::widgets::body::job_label;
 use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::query::Query;
@@ -246,9 +246,9 @@ fn parse_selected_ids(form: &mut Query) -> Result<Vec<JobId>, Refusal> {
     }
 }
 
-fn parse_filter(frame: &PageContext, query: &str) -> Result<JobFilter, Refusal> {
+fn parse_filter(frame: &PageContext, query: &str) -> Result<Search, Refusal> {
     let mut query = Query::new(query.as_bytes());
-    let filter = JobFilter::parse(&mut query, &frame.zone)?;
+    let filter = Search::parse(&mut query, &frame.zone)?;
     query.end().map(|()| filter)
 }
 

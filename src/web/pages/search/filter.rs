@@ -1,14 +1,14 @@
-//! The filter of the jobs page. It extends the API's filter with states and errors.
+//! The search of the jobs page, which also looks into the errors of the jobs that pass a filter.
 
 use std::ops::ControlFlow;
 
 use crate::format::times;
+use crate::jobs::filter::{Filter, Order};
 use crate::jobs::job::Status;
 use crate::jobs::job::waiting::WaitKind;
 use crate::jobs::text_search;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::web::api;
 use crate::web::pages::layout::Zone;
 use crate::web::pages::search::scan::{Budget, ScanResult, find_jobs, scan_jobs};
@@ -60,7 +60,7 @@ impl QueryParams {
 
     /// Selects a state or `pending`. Waits have a parameter of their own.
     pub(crate) fn with_state(&self, name: &str) -> Self {
-        match WaitKind::from_status(name) {
+        match name.parse().ok().and_then(State::wait_kind) {
             Some(kind) => self.without_state().with("wait", kind.as_str()),
             None => self.without_state().with("status", name),
         }
@@ -84,40 +84,38 @@ impl QueryParams {
 }
 
 #[derive(Clone, Debug, Default)]
-pub(crate) struct JobFilter {
+pub(crate) struct Search {
     /// The part that the state machine evaluates.
     pub(crate) base: Filter,
-    pub(crate) state: Option<State>,
     pub(crate) terms: QueryParams,
     text: Option<SearchText>,
     /// See [`failure::failure_grouping_key`].
     cause: Option<String>,
 }
 
-impl From<Filter> for JobFilter {
+impl From<Filter> for Search {
     fn from(base: Filter) -> Self {
-        Self { base: Filter { by_submission: base.newest, ..base }, ..Self::default() }
+        let order = if base.newest { Order::Submission } else { Order::Id };
+        Self { base: Filter { order, ..base }, ..Self::default() }
     }
 }
 
-impl JobFilter {
+impl Search {
     pub(crate) fn parse(query: &mut Query, zone: &Zone) -> Result<Self, Refusal> {
         let terms = QueryParams::copy_from_query(query, &FILTER_NAMES);
-        let state = match (query.by("status", parse_state)?, query.by("wait", parse_wait_kind)?) {
-            (state, None) => state,
-            (None | Some(None), kind) => Some(kind.map(State::Suspended)),
-            (Some(Some(_)), Some(_)) => {
-                return Err(Refusal::invalid("specify status or wait, not both"));
-            }
-        };
-        let status = state.map(|state| state.map_or(Status::Pending, State::status));
+        let (state, kind) = (query.by("status", str::parse)?, query.by("wait", parse_wait_kind)?);
+        if kind.is_some() && state.is_some_and(|state| state != State::Pending) {
+            return Err(Refusal::invalid("specify status or wait, not both"));
+        }
+        let state = kind.map(WaitKind::state).or(state);
+        let (status, state) = (state.map(State::status), state.filter(|it| *it != State::Pending));
         let text = query
             .by("text", |text| text_search::fault(text).map_or(Ok(SearchText::new(text)), Err))?;
-        let since = query.by("since", |time| zone.parse_past_time(time))?;
-        let until = query.by("until", |time| zone.parse_past_time(time))?;
+        let since_ms = query.by("since", |time| zone.parse_past_time(time))?;
+        let until_ms = query.by("until", |time| zone.parse_past_time(time))?;
         let cause = query.text("cause")?;
-        let base = Filter { status, since, until, ..api::jobs::parse_filter(query)? };
-        Ok(Self { state: state.flatten(), terms, text, cause, ..Self::from(base) })
+        let base = Filter { status, state, since_ms, until_ms, ..api::jobs::parse_filter(query)? };
+        Ok(Self { terms, text, cause, ..Self::from(base) })
     }
 
     /// Returns whether the filter has no terms except a status and a queue.
@@ -128,13 +126,13 @@ impl JobFilter {
     /// Returns whether a job in `state` can match.
     pub(crate) fn can_match_state(&self, state: State) -> bool {
         self.base.status.is_none_or(|status| state.status() == status)
-            && self.state.is_none_or(|wanted| state == wanted)
+            && self.base.state.is_none_or(|wanted| state == wanted)
     }
 
     /// Returns the terms with absolute times, because `10m` will mean another time later.
     pub(crate) fn terms_with_absolute_times(&self) -> QueryParams {
         let mut terms = self.terms.clone();
-        for (name, time) in [("since", self.base.since), ("until", self.base.until)] {
+        for (name, time) in [("since", self.base.since_ms), ("until", self.base.until_ms)] {
             if let Some(time) = time {
                 terms = terms.with(name, times::written(time));
             }
@@ -145,7 +143,7 @@ impl JobFilter {
     /// Returns one page of jobs. `total` is the number of matching jobs, if it is known.
     pub(crate) fn find_page<'a>(&self, machine: &'a Machine, total: Option<u64>) -> ScanResult<'a> {
         let budget = if total.is_some() { Budget::COUNTED } else { Budget::PAGE };
-        find_jobs(machine, &self.base, budget, total, |job| self.matches(job))
+        find_jobs(machine, &self.base, budget, total, |job| self.matches_cause_and_text(job))
     }
 
     /// Returns up to `limit` matching jobs that are also `eligible`, by id, which is faster.
@@ -156,8 +154,11 @@ impl JobFilter {
         budget: Budget,
         eligible: impl Fn(&Job) -> bool,
     ) -> ScanResult<'a> {
-        let base = Filter { limit, by_submission: false, ..self.base.clone() };
-        find_jobs(machine, &base, budget, None, |job| eligible(job) && self.matches(job))
+        let limit = u32::try_from(limit).unwrap_or(u32::MAX);
+        let base = Filter { limit, order: Order::Id, ..self.base.clone() };
+        find_jobs(machine, &base, budget, None, |job| {
+            eligible(job) && self.matches_cause_and_text(job)
+        })
     }
 
     /// Counts the jobs that would match in each of [`State::ALL`].
@@ -166,7 +167,7 @@ impl JobFilter {
         let exists = |status: &Status| machine.count(*status, self.base.queue.as_ref()) > 0;
         // With one scan per status, many completed jobs cannot hide the older failed ones.
         for status in Status::ALL.into_iter().filter(exists) {
-            let all = Filter { after: None, by_submission: false, ..self.base.clone() };
+            let all = Filter { after: None, state: None, order: Order::Id, ..self.base.clone() };
             let filter = Filter { status: Some(status), ..all };
             let mut left = machine.count(status, self.base.queue.as_ref());
             let rest = scan_jobs(machine, &filter, Budget::COUNT, |job| {
@@ -184,27 +185,12 @@ impl JobFilter {
         counts.map(|(_, count)| count)
     }
 
-    fn matches(&self, job: &Job) -> bool {
-        self.state.is_none_or(|state| State::from_job(job) == state)
-            && self.matches_cause_and_text(job)
-    }
-
     fn matches_cause_and_text(&self, job: &Job) -> bool {
         self.cause
             .as_ref()
             .is_none_or(|cause| failure::failure_grouping_key(job).as_ref() == Some(cause))
             && self.text.as_ref().is_none_or(|text| text.occurs_in(job))
     }
-}
-
-/// Parses a state. Returns `None` for `pending`, which covers several states.
-fn parse_state(name: &str) -> Result<Option<State>, String> {
-    if name == "pending" {
-        return Ok(None);
-    }
-    State::ALL.into_iter().find(|state| state.name() == name).map(Some).ok_or_else(|| {
-        format!("expected one of pending, {}", State::ALL.map(State::name).join(", "))
-    })
 }
 
 fn parse_wait_kind(word: &str) -> Result<WaitKind, String> {

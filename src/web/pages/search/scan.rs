@@ -4,13 +4,13 @@ use std::ops::ControlFlow;
 use std::time::Duration;
 
 use crate::clock;
+use crate::jobs::filter::Filter;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::types::JobId;
 
 /// Candidates per call to [`Machine::page`].
-const STEP: usize = 1000;
+const STEP: u32 = 1000;
 
 /// A body of this size may be on disk, so the deadline is checked after each such job.
 const LARGE_BODY_BYTES: usize = 4096;
@@ -104,7 +104,7 @@ pub(super) fn find_jobs<'a>(
         if !matches(job) {
             return ControlFlow::Continue(());
         }
-        if found.jobs.len() >= filter.limit {
+        if found.jobs.len() >= filter.limit as usize {
             found.next = found.jobs.last().map(|last| filter.cursor_of(last));
             return ControlFlow::Break(());
         }
@@ -123,9 +123,10 @@ pub(crate) fn find_matching_jobs_near_id(
     limit: usize,
     matches: impl Fn(&Job) -> bool,
 ) -> ScanResult<'_> {
+    let limit = u32::try_from(limit).unwrap_or(u32::MAX);
     let later = Filter { after: Some(id), limit, ..Filter::default() };
     let mut found = find_jobs(machine, &later, Budget::RELATED, None, &matches);
-    let count = found.jobs.len();
+    let count = u32::try_from(found.jobs.len()).unwrap_or(u32::MAX);
     if count < limit {
         let earlier = Filter { newest: true, limit: limit - count, ..later };
 
@@ -154,7 +155,7 @@ mod tests {
         let command = Command::SubmitJob((1..=1500).map(job).collect());
         let mut machine = Machine::new();
         machine.apply(Index(1), &Stamped { now: Millis(1), command });
-        let budget = Budget::untimed(STEP);
+        let budget = Budget::untimed(STEP as usize);
         let search = |after, limit, total| {
             let filter = Filter { after, limit, ..Filter::default() };
             let matches = |job: &Job| [id(7), id(1000), id(1001)].contains(&job.id);

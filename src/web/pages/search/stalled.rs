@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
+use crate::jobs::filter::Filter;
 use crate::jobs::job::Status;
 use crate::phrases;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::web::pages::search::scan::{Budget, scan_jobs};
 
 /// During a rolling deployment, old workers decline a job a few times.

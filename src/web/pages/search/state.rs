@@ -1,105 +1,40 @@
-//! A job's state as the pages show it. The state splits `pending` by what the job waits for.
+//! The labels of the states of jobs, and the number of jobs in each state.
 
 use std::fmt;
 use std::ops::ControlFlow;
 
+use crate::jobs::filter::{Filter, State};
 use crate::jobs::job::Status;
-use crate::jobs::job::waiting::{WaitCounts, WaitKind};
+use crate::jobs::job::waiting::WaitCounts;
 use crate::queue::job::Job;
 use crate::queue::machine::Machine;
-use crate::queue::query::list::Filter;
 use crate::queue::queues::Queue;
 use crate::types::{Millis, QueueName};
 use crate::web::pages::search::scan::{Budget, scan_jobs};
 use crate::web::pages::widgets::display::number;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum State {
-    Ready,
-    Scheduled,
-    /// Held by a wait for a signal, or by a sleep.
-    Suspended(WaitKind),
-    Retrying,
-    Blocked,
-    Running,
-    Completed,
-    Failed,
-    Cancelled,
-}
-
 impl State {
-    pub(crate) const ALL: [Self; 10] = [
-        Self::Ready,
-        Self::Scheduled,
-        Self::Suspended(WaitKind::Signal),
-        Self::Suspended(WaitKind::Sleep),
-        Self::Retrying,
-        Self::Blocked,
-        Self::Running,
-        Self::Completed,
-        Self::Failed,
-        Self::Cancelled,
-    ];
-
-    pub(crate) fn from_job(job: &Job) -> Self {
-        if let Some((_, kind)) = job.awaited_signal_or_sleep() {
-            return Self::Suspended(kind);
-        }
-        match job.status {
-            Status::Pending => match job.extra.as_deref().filter(|_| job.is_held()) {
-                None => Self::Ready,
-                Some(extra) if extra.is_tied_up() || extra.held_ms.is_none() => Self::Blocked,
-                Some(_) if job.is_backing_off() => Self::Retrying,
-                Some(_) => Self::Scheduled,
-            },
-            Status::Running => Self::Running,
-            Status::Completed => Self::Completed,
-            Status::Failed => Self::Failed,
-            Status::Cancelled => Self::Cancelled,
-        }
-    }
-
-    pub(crate) fn status(self) -> Status {
-        match self {
-            Self::Ready | Self::Scheduled | Self::Suspended(_) | Self::Retrying | Self::Blocked => {
-                Status::Pending
-            }
-            Self::Running => Status::Running,
-            Self::Completed => Status::Completed,
-            Self::Failed => Status::Failed,
-            Self::Cancelled => Status::Cancelled,
-        }
-    }
-
-    /// Returns the name in URLs and in the style sheet.
-    pub(crate) fn name(self) -> &'static str {
-        self.name_label_and_description().0
-    }
-
     pub(crate) fn label(self) -> &'static str {
-        self.name_label_and_description().1
+        self.label_and_description().0
     }
 
     pub(crate) fn description(self) -> &'static str {
-        self.name_label_and_description().2
+        self.label_and_description().1
     }
 
-    fn name_label_and_description(self) -> (&'static str, &'static str, &'static str) {
+    fn label_and_description(self) -> (&'static str, &'static str) {
         match self {
-            Self::Ready => ("ready", "Ready", "Waiting for a worker, or for a pause or limit"),
-            Self::Scheduled => ("scheduled", "Scheduled", "Waiting for a start time"),
-            Self::Suspended(WaitKind::Signal) => {
-                ("waiting", "Waiting", "Waiting for a signal or a child")
-            }
-            Self::Suspended(WaitKind::Sleep) => {
-                ("sleeping", "Sleeping", "Waiting for a sleep to end")
-            }
-            Self::Retrying => ("retrying", "Retrying", "Waiting for a retry's backoff to end"),
-            Self::Blocked => ("blocked", "Blocked", "Waiting for other jobs"),
-            Self::Running => ("running", "Running", "Assigned to a worker"),
-            Self::Completed => ("completed", "Completed", "Succeeded, and not yet purged"),
-            Self::Failed => ("failed", "Failed", "Failed with no retries left"),
-            Self::Cancelled => ("cancelled", "Cancelled", "Cancelled, and not yet purged"),
+            Self::Pending => ("Pending", "Waiting to be assigned"),
+            Self::Ready => ("Ready", "Waiting for a worker, or for a pause or limit"),
+            Self::Scheduled => ("Scheduled", "Waiting for a start time"),
+            Self::Waiting => ("Waiting", "Waiting for a signal or a child"),
+            Self::Sleeping => ("Sleeping", "Waiting for a sleep to end"),
+            Self::Retrying => ("Retrying", "Waiting for a retry's backoff to end"),
+            Self::Blocked => ("Blocked", "Waiting for other jobs"),
+            Self::Running => ("Running", "Assigned to a worker"),
+            Self::Completed => ("Completed", "Succeeded, and not yet purged"),
+            Self::Failed => ("Failed", "Failed with no retries left"),
+            Self::Cancelled => ("Cancelled", "Cancelled, and not yet purged"),
         }
     }
 }
@@ -167,13 +102,15 @@ impl<'a> StateCounts<'a> {
         match state {
             State::Ready => exact(with_status.saturating_sub(self.held + self.waits.ready)),
             State::Scheduled => scanned(self.scheduled),
-            State::Suspended(WaitKind::Signal) => exact(self.waits.waiting),
-            State::Suspended(WaitKind::Sleep) => exact(self.waits.sleeping),
+            State::Waiting => exact(self.waits.waiting),
+            State::Sleeping => exact(self.waits.sleeping),
             State::Retrying => scanned(self.retrying),
             State::Blocked => scanned(self.blocked),
-            State::Running | State::Completed | State::Failed | State::Cancelled => {
-                exact(with_status)
-            }
+            State::Pending
+            | State::Running
+            | State::Completed
+            | State::Failed
+            | State::Cancelled => exact(with_status),
         }
     }
 

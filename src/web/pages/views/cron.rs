@@ -5,13 +5,13 @@ use maud::{Markup, html};
 use crate::format::schedule;
 use crate::jobs::access::Right;
 use crate::jobs::cron::Missed;
+use crate::jobs::filter::Filter;
 use crate::jobs::options::Options;
 use crate::net::http::messages::Response;
 use crate::queue::index::crons::Cron;
-use crate::queue::query::list::Filter;
 use crate::types::CronName;
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
-use crate::web::pages::search::{CronFailure, JobFilter, QueryParams};
+use crate::web::pages::search::{CronFailure, QueryParams, Search};
 use crate::web::pages::views::crons::{run_and_pause_buttons, stall_and_hook_failure_alerts};
 use crate::web::pages::widgets::buttons::confirm_button;
 use crate::web::pages::widgets::display::{badge, capitalize, number};
@@ -22,7 +22,7 @@ use crate::web::pages::widgets::{body, job_table, options};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-const RUNS_SHOWN: usize = 15;
+const RUNS_SHOWN: u32 = 15;
 
 pub(crate) async fn serve_page(mut call: Call, name: CronName) -> Result<Response, Refusal> {
     let reveals_env = options::parse_reveal_env_param(&mut call.query)?;
@@ -111,7 +111,7 @@ fn render_recent_runs(seen: &PageState<'_>, frame: &PageContext, cron: &Cron) ->
     let name = &cron.new.name;
     let base =
         Filter { cron: Some(name.clone()), newest: true, limit: RUNS_SHOWN, ..Filter::default() };
-    let mut jobs = JobFilter::from(base).find_page(seen.machine, None).jobs;
+    let mut jobs = Search::from(base).find_page(seen.machine, None).jobs;
     // A job that was submitted below level 7 does not name its cron.
     if jobs.is_empty() {
         jobs.extend(cron.last_job.and_then(|id| seen.machine.job(id)).map(|job| &**job));

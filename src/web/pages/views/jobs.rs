@@ -3,7 +3,6 @@
 use maud::{Markup, html};
 
 use crate::jobs::access::Right;
-use crate::jobs::job::waiting::WaitKind;
 use crate::net::http::messages::Response;
 use crate::net::replica_queries;
 use crate::types::JobId;
@@ -12,7 +11,7 @@ use crate::web::pages::layout::{
     Content, PageContext, PageState, Tab, error_page_with_remedy, render_page,
 };
 use crate::web::pages::search::{
-    Count, FILTER_NAMES, JobFilter, QueryParams, ScanResult, State, StateCounts,
+    Count, FILTER_NAMES, QueryParams, ScanResult, Search, State, StateCounts,
 };
 use crate::web::pages::widgets::body::TASK;
 use crate::web::pages::widgets::copy_commands::CliAndCurl;
@@ -42,14 +41,14 @@ pub(crate) async fn serve_page(mut call: Call) -> Result<Response, Refusal> {
     let (frame, terms) =
         (PageContext::new(&call), QueryParams::copy_from_query(&call.query, &FILTER_NAMES));
     let status = terms.value("status");
-    if let Some(kind) = WaitKind::from_status(status.trim()) {
+    if let Some(kind) = status.trim().parse().ok().and_then(State::wait_kind) {
         let terms = terms.without_pair("status", status).with_added("wait", kind.as_str());
         let paging = QueryParams::copy_from_query(&call.query, &["at", "limit", "before", "after"]);
         let terms =
             paging.pairs().fold(terms, |terms, (name, value)| terms.with_added(name, value));
         return Ok(see_other(&format!("jobs?{}", terms.to_query_string())));
     }
-    match JobFilter::parse(&mut call.query, &frame.zone) {
+    match Search::parse(&mut call.query, &frame.zone) {
         Ok(filter) => {
             render_page(call, Tab::Jobs, move |seen, frame| {
                 match seen.machine.cursor_error(&filter.base) {
@@ -88,7 +87,7 @@ fn parse_search_terms(typed: &str) -> QueryParams {
             let (word, after) = split_first_word(rest);
             ("text", word, after)
         });
-        match (name, WaitKind::from_status(value)) {
+        match (name, value.parse().ok().and_then(State::wait_kind)) {
             ("text", _) => text.push(value),
             ("status", Some(kind)) => terms = terms.with_added("wait", kind.as_str()),
             ("task", _) => terms = terms.with_added("meta", format!("{TASK}={value}")),
@@ -112,10 +111,10 @@ fn split_first_word(text: &str) -> (&str, &str) {
     text.split_once(char::is_whitespace).unwrap_or((text, ""))
 }
 
-fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -> Content {
+fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &Search) -> Content {
     let queue = filter.base.queue.as_ref();
     let counts = filter.has_only_status_and_queue().then(|| StateCounts::new(seen.machine, queue));
-    let count = counts.as_ref().zip(filter.state).map(|(counts, state)| counts.count(state));
+    let count = counts.as_ref().zip(filter.base.state).map(|(counts, state)| counts.count(state));
     let total = count.filter(|count| !count.is_partial).map(|count| count.value);
     let of_all = counts.as_ref().filter(|_| filter.base.status.is_none()).map(StateCounts::total);
     let found = filter.find_page(seen.machine, total.or(of_all));
@@ -157,11 +156,12 @@ fn page_content(seen: &PageState<'_>, frame: &PageContext, filter: &JobFilter) -
         (paging_links(frame, filter, &found))
         (render_cli_and_curl(frame, filter))
     };
-    let title = filter.state.map_or_else(|| "Jobs".into(), |it| format!("{} jobs", it.label()));
+    let title =
+        filter.base.state.map_or_else(|| "Jobs".into(), |it| format!("{} jobs", it.label()));
     Content::auto_refreshing(title, body)
 }
 
-fn state_tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[Count]) -> Markup {
+fn state_tabs(frame: &PageContext, filter: &Search, all: Count, by_state: &[Count]) -> Markup {
     html! {
         nav #states .tabs aria-label="Job status" {
             a href=(job_list_url(frame, &filter.terms.without_state()))
@@ -169,8 +169,8 @@ fn state_tabs(frame: &PageContext, filter: &JobFilter, all: Count, by_state: &[C
                 "All " span .count { (all) }
             }
             @for (state, count) in State::ALL.into_iter().zip(by_state) {
-                a href=(job_list_url(frame, &filter.terms.with_state(state.name())))
-                    aria-current=[(filter.state == Some(state)).then_some("page")]
+                a href=(job_list_url(frame, &filter.terms.with_state(state.as_str())))
+                    aria-current=[(filter.base.state == Some(state)).then_some("page")]
                     title=(state.description()) {
                     (state.label())
                     " " span .count .bad[state == State::Failed && count.value > 0] { (count) }
@@ -215,14 +215,14 @@ fn filter_form(frame: &PageContext, terms: &QueryParams, has_error: bool) -> Mar
 }
 
 /// Renders the active filters that no tab shows, each as a link that removes it.
-fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
+fn filter_chips(frame: &PageContext, filter: &Search) -> Markup {
     let shown = filter
         .terms
         .pairs()
-        .filter(|(name, _)| !matches!(*name, "status" | "wait") || filter.state.is_none());
+        .filter(|(name, _)| !matches!(*name, "status" | "wait") || filter.base.state.is_none());
     let time = |name: &str| match name {
-        "since" => filter.base.since,
-        "until" => filter.base.until,
+        "since" => filter.base.since_ms,
+        "until" => filter.base.until_ms,
         _ => None,
     };
     html! {
@@ -240,7 +240,7 @@ fn filter_chips(frame: &PageContext, filter: &JobFilter) -> Markup {
     }
 }
 
-fn render_job_list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
+fn render_job_list(frame: &PageContext, filter: &Search, found: &ScanResult<'_>) -> Markup {
     if found.jobs.is_empty() {
         return html! { p .empty {
             @if found.is_partial { "No matching jobs so far." }
@@ -274,11 +274,7 @@ fn render_job_list(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'
 }
 
 /// Renders the actions for the selected jobs, and for all jobs that match at this log index.
-fn bulk_action_buttons(
-    frame: &PageContext,
-    filter: &JobFilter,
-    operations: &[Operation],
-) -> Markup {
+fn bulk_action_buttons(frame: &PageContext, filter: &Search, operations: &[Operation]) -> Markup {
     let button = |name: &str, operation: Operation| {
         html! {
             button .small .danger[operation.is_destructive()] name=(name)
@@ -310,7 +306,7 @@ fn bulk_action_buttons(
     }
 }
 
-fn paging_links(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>) -> Markup {
+fn paging_links(frame: &PageContext, filter: &Search, found: &ScanResult<'_>) -> Markup {
     let (cursor, label) = if filter.base.newest { ("before", "Older") } else { ("after", "Newer") };
     html! {
         div #paging .paging {
@@ -329,19 +325,13 @@ fn paging_links(frame: &PageContext, filter: &JobFilter, found: &ScanResult<'_>)
     }
 }
 
-fn render_cli_and_curl(frame: &PageContext, filter: &JobFilter) -> Markup {
+fn render_cli_and_curl(frame: &PageContext, filter: &Search) -> Markup {
     let mut terms = filter.terms_with_absolute_times().without("cause");
-    let status = match filter.state {
-        Some(State::Suspended(kind)) => Some(kind.as_status()),
-        Some(_) | None => filter.base.status.map(|status| status.as_str()),
-    };
-    if let Some(status) = status {
-        terms = terms.without_state().with("status", status);
+    if let Some(state) = filter.base.state.or(filter.base.status.map(State::from)) {
+        terms = terms.without_state().with("status", state.as_str());
     }
     let has = |name: &str| !filter.terms.value(name).is_empty();
-    let is_split = filter.state.is_some_and(|state| Some(state.name()) != status);
     let differences = [
-        (is_split, "list all pending jobs"),
         (has("text"), "search only commands and payloads"),
         (has("cause"), "do not filter by cause"),
     ];

@@ -3,12 +3,12 @@
 use maud::{Markup, html};
 
 use crate::jobs::dependencies::Members;
+use crate::jobs::filter::Filter;
 use crate::jobs::job::Status;
 use crate::queue::job::Job;
-use crate::queue::query::list::Filter;
 use crate::types::JobId;
 use crate::web::pages::layout::{PageContext, PageState};
-use crate::web::pages::search::{Budget, JobFilter, QueryParams};
+use crate::web::pages::search::{Budget, QueryParams, Search};
 use crate::web::pages::widgets::display::{format_count, format_job_count, number};
 use crate::web::pages::widgets::job_table;
 use crate::web::pages::widgets::links::job_list_url;
@@ -59,7 +59,7 @@ pub(crate) fn render_members(
             break;
         }
         let found =
-            JobFilter::from(filter).find_eligible(seen.machine, room, Budget::RELATED, |_| true);
+            Search::from(filter).find_eligible(seen.machine, room, Budget::RELATED, |_| true);
         is_cut |= found.next.is_some();
         shown.extend(found.jobs);
     }

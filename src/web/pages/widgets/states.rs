@@ -10,7 +10,7 @@ use crate::web::pages::widgets::display::{badge, number};
 use crate::web::pages::widgets::links::jobs_by_status_url;
 
 pub(crate) fn state_badge(state: State) -> Markup {
-    badge(state.name(), state.label())
+    badge(state.as_str(), state.label())
 }
 
 pub(crate) fn job_badge(job: &Job) -> Markup {
@@ -47,8 +47,9 @@ pub(crate) fn render_state_tiles(
     html! {
         div #tiles .tiles { @for state in State::ALL {
             @let count = counts.count(state);
-            a class={ "tile " (state.name()) @if count.value == 0 { " zero" } }
-                href=(jobs_by_status_url(frame, state.name(), queue)) title=(state.description()) {
+            a class={ "tile " (state.as_str()) @if count.value == 0 { " zero" } }
+                href=(jobs_by_status_url(frame, state.as_str(), queue))
+                title=(state.description()) {
                 span { (state.label()) }
                 strong { (count) }
             }

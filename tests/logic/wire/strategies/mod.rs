@@ -43,6 +43,7 @@ use raftq::wire::message::{
 };
 use raftq::wire::peer::PeerMessage;
 use raftq::wire::peer::bulk::BulkMessage;
+use raftq::wire::reads::{Findings, Viewpoint};
 use raftq::wire::request::LIST_LOG_MAX;
 
 use crate::support::samples::Any;
@@ -397,6 +398,7 @@ fn view(with_body: bool) -> impl Strategy<Value = JobView> {
                 past: if with_body { past } else { Vec::new() },
                 body,
                 layout: Layout::NONE,
+                record: None,
             }
         })
         .boxed()
@@ -410,7 +412,7 @@ fn requests() -> impl Strategy<Value = Request> {
         new_job().prop_map(Request::SubmitJob),
         vec(new_job(), 0..5).prop_map(Request::SubmitBatch),
         vec(new_job(), 0..5).prop_map(Request::SubmitAtomic),
-        job_id().prop_map(|id| Request::GetJob { id }),
+        job_id().prop_map(|id| Request::get_job(id)),
         (
             option::of(status()),
             option::of(queue()),
@@ -433,7 +435,8 @@ fn requests() -> impl Strategy<Value = Request> {
         (vec(job_id(), 0..9), 0..=WAIT_MS_MAX)
             .prop_map(|(ids, wait_ms)| Request::WaitJobs { ids, wait_ms }),
         vec(job_id(), 0..9).prop_map(|ids| Request::CancelJobs { ids }),
-        any::<bool>().prop_map(|local| Request::GetClusterStatus { local }),
+        prop_oneof![Just(Viewpoint::Leader), Just(Viewpoint::Local)]
+            .prop_map(|of| Request::GetClusterStatus(of, Findings::Omit)),
         (number(), 0..=LIST_LOG_MAX)
             .prop_map(|(from, limit)| Request::ListLog { from: Index(from), limit }),
         option::of(number()).prop_map(|to| Request::TransferLeadership { to: to.map(NodeId) }),
@@ -635,22 +638,25 @@ fn cluster_status() -> impl Strategy<Value = Reply> {
     );
     status_of_all
         .prop_map(|(cluster, from_leader, term, leader, (nodes, level))| {
-            Reply::ClusterStatus(Box::new(ClusterStatus {
-                cluster_id: ClusterId(cluster),
-                node: NodeId(1),
-                from_leader,
-                term: Term(term),
-                leader: leader.map(NodeId),
-                commit_index: Index(term),
-                nodes,
-                level: Level(level),
-                level_max: Level(level),
-                level_is_held: level.is_multiple_of(2),
-                level_waits_for: (0..u64::from(level % 4)).map(NodeId).collect(),
-                learners: (0..term % 3).map(NodeId).collect(),
-                in_sync: (0..term % 5).map(NodeId).collect(),
-                committed_voters: (0..term % 2).map(NodeId).collect(),
-            }))
+            Reply::ClusterStatus(
+                Box::new(ClusterStatus {
+                    cluster_id: ClusterId(cluster),
+                    node: NodeId(1),
+                    from_leader,
+                    term: Term(term),
+                    leader: leader.map(NodeId),
+                    commit_index: Index(term),
+                    nodes,
+                    level: Level(level),
+                    level_max: Level(level),
+                    level_is_held: level.is_multiple_of(2),
+                    level_waits_for: (0..u64::from(level % 4)).map(NodeId).collect(),
+                    learners: (0..term % 3).map(NodeId).collect(),
+                    in_sync: (0..term % 5).map(NodeId).collect(),
+                    committed_voters: (0..term % 2).map(NodeId).collect(),
+                }),
+                None,
+            )
         })
         .boxed()
 }
@@ -993,7 +999,8 @@ fn reported_next_step() -> impl Strategy<Value = NextStep> {
 fn level_7_request() -> impl Strategy<Value = Request> {
     prop_oneof![
         Just(Request::GetLimits),
-        job_id().prop_map(|id| Request::ReadOutputAtLeader(raftq::wire::output::ReadOutput {
+        job_id().prop_map(|id| Request::ReadOutput(raftq::wire::output::ReadOutput {
+            served_by: raftq::wire::output::ServedBy::Leader,
             id,
             ..Default::default()
         })),

@@ -12,7 +12,7 @@ use raftq::types::{Fence, Incarnation, Index};
 use raftq::wire::frame::Frame;
 use raftq::wire::hello::Hello;
 use raftq::wire::message::{Code, Reply, Request};
-use raftq::wire::reads::Consistency;
+use raftq::wire::reads::{Consistency, Detail, Findings, Viewpoint};
 use serde_json::{Value, json};
 
 use super::Lab;
@@ -239,10 +239,10 @@ fn check_job_token(scene: &Scene) {
         (connect(addr, token), connect(cluster.addr(1), &scene.worker_token));
     for id in [job, scene.done.parse().unwrap()] {
         let at =
-            |consistency| Request::ReadAt { consistency, read: Box::new(Request::GetJob { id }) };
+            |consistency| Request::ReadAt { consistency, read: Box::new(Request::get_job(id)) };
         for read in [
-            Request::GetJob { id },
-            Request::GetJobRecord { id, checkpoints: true },
+            Request::get_job(id),
+            Request::GetJob { id, detail: Detail::Checkpoints },
             Request::WaitJobs { ids: vec![id], wait_ms: 0 },
             at(Consistency::Stale),
             at(Consistency::MinIndex(Index(1))),
@@ -284,7 +284,7 @@ fn check_copies(scene: &Scene) {
     }
     let mut connection = connect(lab.cluster.addr(leader), bob);
     let cron_job = lab.read(leader, "crons/planted")["last_job"].as_str().unwrap().parse().unwrap();
-    let Reply::Job(job) = ask(&mut connection, &Request::GetJob { id: cron_job }) else { panic!() };
+    let Reply::Job(job) = ask(&mut connection, &Request::get_job(cron_job)) else { panic!() };
     let setup = job.options.unwrap().setup.clone();
     let options = raftq::Options::shared(raftq::Options { setup, ..raftq::Options::default() });
     let id = raftq::JobId([7; 16]);
@@ -319,7 +319,7 @@ fn worker_token_gets_no_assignment_of_another_token() {
     // The name is still free, so this poll waits. The later read shows that it has arrived.
     let mut early = connect(cluster.addr(leader), &other);
     early.stream.write_all(&encoded(&poll.to_frame(2))).unwrap();
-    ask(&mut early, &Request::GetClusterStatus { local: true });
+    ask(&mut early, &Request::GetClusterStatus(Viewpoint::Local, Findings::Omit));
 
     let register =
         r#"REGISTER_WORKER {"worker":"w","incarnation":1,"slots":1,"serves":"commands"}"#;

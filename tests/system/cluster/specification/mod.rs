@@ -58,7 +58,7 @@ fn ask(cluster: &Cluster, node: usize, request: Request) -> Reply {
 
 /// Reads a job from one node's local state machine.
 fn local_job(cluster: &Cluster, node: usize, id: JobId) -> Option<JobView> {
-    let read = Box::new(Request::GetJob { id });
+    let read = Box::new(Request::get_job(id));
     let request = Request::ReadAt { consistency: Consistency::Stale, read };
     let Reply::ReadAt { reply, .. } = ask(cluster, node, request) else { return None };
     if let Reply::Job(job) = *reply { Some(*job) } else { None }

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use maud::{Markup, html};
 
+use crate::jobs::filter::Filter;
 use crate::jobs::job::Status;
 use crate::net::http::messages::Response;
-use crate::queue::query::list::Filter;
 use crate::types::QueueName;
 use crate::web::pages::charts::{BacklogHistory, Charts};
 use crate::web::pages::layout::{Content, PageContext, PageState, Tab, render_page};
-use crate::web::pages::search::{JobFilter, QueryParams, StateCounts};
+use crate::web::pages::search::{QueryParams, Search, StateCounts};
 use crate::web::pages::views::{failed, health};
 use crate::web::pages::widgets::buttons::{confirm_button, pause_and_resume_buttons};
 use crate::web::pages::widgets::links::{breadcrumb, job_list_url};
@@ -22,7 +22,7 @@ use crate::web::pages::widgets::{job_table, states};
 use crate::web::request::Call;
 use crate::wire::message::Refusal;
 
-const JOBS_SHOWN: usize = 10;
+const JOBS_SHOWN: u32 = 10;
 
 /// A queue without jobs or rules is shown as empty, so that a user can set its rules in advance.
 pub(crate) async fn serve_page(
@@ -69,7 +69,7 @@ fn render_newest_jobs(
 ) -> Markup {
     let base =
         Filter { queue: Some(name.clone()), newest: true, limit: JOBS_SHOWN, ..Filter::default() };
-    let found = JobFilter::from(base).find_page(seen.machine, Some(total));
+    let found = Search::from(base).find_page(seen.machine, Some(total));
     html! {
         section #jobs {
             div .title {

@@ -1,17 +1,20 @@
 //! The `consistency` key of reads and the `index` key of their responses (`wire-spec.md` §11,
 //! "Reads").
 
+pub(super) mod choices;
+pub(super) mod lists;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::text_search;
 use crate::msgpack::put;
 use crate::types::Index;
 use crate::wire::error::WireError;
-use crate::wire::message::{Filter, Reply, Request};
+use crate::wire::message::{Reply, Request};
 use crate::wire::{kind, named};
 
 pub use crate::wire::consistency::Consistency;
+pub use choices::{Detail, Findings, Viewpoint};
 
 /// Returns whether this kind of request can have `consistency`.
 #[must_use]
@@ -125,26 +128,6 @@ fn split_map_header(map: &[u8]) -> (usize, &[u8]) {
         [head @ 0x80..=0x8f, pairs @ ..] => (usize::from(head & 0x0f), pairs),
         [0xde, high, low, pairs @ ..] => (usize::from(u16::from_be_bytes([*high, *low])), pairs),
         _ => unreachable!("our own bodies are always maps"),
-    }
-}
-
-impl Filter {
-    /// Returns the request for a page. "Newest" means the order of submission.
-    pub(crate) fn into_request(self) -> Request {
-        if self.newest {
-            Request::ListJobsBySubmission(Box::new(self))
-        } else {
-            Request::ListJobs(Box::new(self))
-        }
-    }
-
-    /// Returns an error message if the filter is invalid.
-    #[must_use]
-    pub fn fault(&self) -> Option<String> {
-        if self.id_part.as_deref().is_some_and(|part| text_search::IdPart::new(part).is_none()) {
-            return Some("a partial id must be 4 to 31 hexadecimal digits".into());
-        }
-        self.text.as_deref().and_then(text_search::fault).or_else(|| self.meta.validation_error())
     }
 }
 
