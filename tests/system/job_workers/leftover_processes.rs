@@ -117,7 +117,9 @@ fn exit_code_0_stands_if_the_script_outlives_the_stop_signal_by_a_second() {
     guard.lease(LONG);
     for (fence, last_work) in [(1, ":"), (2, "sleep 3")] {
         let helper = format!("(sleep 600 >/dev/null 2>&1 & echo $! > helper{fence})");
-        let work = format!("sleep 600 & echo $! > work{fence}; echo $$ > shell{fence}; wait");
+        // Until its `exec`, a child has the shell's trap, which would swallow the signal.
+        let work = format!("sh -c 'echo $$ > work{fence}; exec sleep 600' &");
+        let work = format!("{work} echo $$ > shell{fence}; wait");
         guard.shell(fence, &format!("{helper}; trap '{last_work}; exit 0' TERM; {work}"));
     }
     let pids = ["helper1", "helper2", "shell1", "shell2", "work1", "work2"];
