@@ -177,9 +177,9 @@ class Execution:
 
 
 def _excerpt(lines: list[str]) -> list[str]:
-    """Returns the last panics, each with the start of its message, or else the last lines."""
-    panics = [lines[at : at + 4] for at, line in enumerate(lines) if " panicked at " in line]
-    chosen = [line for panic in panics for line in panic] or lines
+    """Returns the last panics and failures, each with its next lines, or else the last lines."""
+    starts = [at for at, line in enumerate(lines) if re.search(r" panicked at | FAILED[: ]", line)]
+    chosen = [line for at in starts for line in lines[at : at + 4]] or lines
     return [line[:EXCERPT_COLUMNS] for line in chosen[-EXCERPT_LINES:]]
 
 

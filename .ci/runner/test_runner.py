@@ -101,6 +101,11 @@ class Runner(unittest.TestCase):
         self.assertRegex(first, r"^a:\s+thread t panicked at a.rs\s+the message\s")
         self.assertRegex(second, r"^b:\s+289\s[\d\s]+300\s+.ci/run: 1 passed; failed: a, b\n$")
 
+    def test_failure_before_a_long_summary_is_shown(self):
+        self.repository(part("a", "echo node FAILED: a row; seq 300; false"))
+        output = self.start("run", CI="true").communicate(timeout=PATIENCE_S)[0]
+        self.assertRegex(output, r"From the output of a:\s+node FAILED: a row\s")
+
     def test_skip_is_named_and_fails_only_the_gate(self):
         for program, tier, code in (("run", "gate", 1), ("long", "long", 0)):
             self.repository(
