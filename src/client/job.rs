@@ -7,11 +7,10 @@ use bytes::Bytes;
 
 use crate::client::clock;
 use crate::client::error::Error;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob};
 use crate::jobs::lease::Lease;
-use crate::jobs::options::{Options, Tags, UniqueUntil};
+use crate::jobs::options::{Options, Setup, Tags, UniqueUntil};
 use crate::types::{GroupName, JobId, Millis, QueueName, Tag, UniqueKey};
 
 /// A job to submit.
@@ -313,7 +312,7 @@ impl Job {
     }
 
     /// Sets the command's standard input, at most
-    /// [`STDIN_BYTES_MAX`](crate::jobs::command_setup::STDIN_BYTES_MAX) bytes.
+    /// [`STDIN_BYTES_MAX`](crate::jobs::options::STDIN_BYTES_MAX) bytes.
     #[must_use]
     pub fn stdin(self, input: impl Into<Bytes>) -> Self {
         self.modify_setup(|setup| setup.stdin = Some(input.into()))

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::json::encode;
-use crate::jobs::job::signals::SignalReceipt;
+use crate::jobs::job::signals::{SendRequest, SignalReceipt};
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
 
@@ -26,7 +26,7 @@ impl Client {
         value: &T,
     ) -> Result<SignalReceipt, Error> {
         let value = encode_value(name, value)?;
-        self.send_signal(Request::SendSignal { id, name: name.into(), value, json: true }).await
+        self.send_signal(SendRequest::json(id, name, value)).await
     }
 
     /// Sends one of many values to a job's [`wait_for_next`](crate::Context::wait_for_next). The
@@ -42,12 +42,14 @@ impl Client {
         value: &T,
         key: &str,
     ) -> Result<SignalReceipt, Error> {
-        let (value, name, key) = (encode_value(name, value)?, name.into(), key.into());
-        self.send_signal(Request::SendKeyedSignal { id, name, value, json: true, key }).await
+        let mut send = SendRequest::json(id, name, encode_value(name, value)?);
+        send.options.key = Some(key.into());
+        self.send_signal(send).await
     }
 
-    async fn send_signal(&self, request: Request) -> Result<SignalReceipt, Error> {
-        let Reply::SignalSent(receipt) = self.request(request).await? else {
+    async fn send_signal(&self, send: SendRequest) -> Result<SignalReceipt, Error> {
+        let Reply::SignalSent(receipt) = self.request(Request::SendSignal(Box::new(send))).await?
+        else {
             return Err(unexpected_reply());
         };
         Ok(receipt)

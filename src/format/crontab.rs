@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 
 use crate::format::display::quote;
 use crate::format::schedule;
-use crate::jobs::command_setup::{Setup, variable_fault};
 use crate::jobs::cron_spec::Spec;
+use crate::jobs::options::{Setup, variable_fault};
 use crate::phrases::NO_MAIL;
 use crate::queue::cron_slots::Zones;
 use crate::types::CronName;

@@ -11,8 +11,8 @@ use crate::format::lease;
 use crate::format::metadata::MetaEntry;
 use crate::format::resources::NeedList;
 use crate::format::variable::Variable;
-use crate::jobs::command_setup::variable_fault;
 use crate::jobs::lease::Lease;
+use crate::jobs::options::variable_fault;
 
 /// Maximum length of a command that is quoted in an error.
 const QUOTED_BYTES_MAX: usize = 200;

@@ -6,8 +6,8 @@
 
 use std::borrow::Cow;
 
-use crate::jobs::command_setup::STDIN_BYTES_MAX;
 use crate::jobs::job::BODY_BYTES_MAX;
+use crate::jobs::options::STDIN_BYTES_MAX;
 use crate::wire::refusal::truncate;
 
 /// Maximum number of items in the lists `jobs` and `ids`.

@@ -18,7 +18,6 @@ use crate::format::shapes::signals::SignalShape;
 use crate::format::timeline::{
     Event, EventShape, error_and_note, timeline, view_without_cancelled_wait,
 };
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::dependencies::inputs::Input;
 use crate::jobs::groups::{GroupException, GroupRules, GroupView};
@@ -28,7 +27,7 @@ use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::job::record::Record;
 use crate::jobs::job::signals::Signal;
 use crate::jobs::job::{Body, JobView, Serves, Status};
-use crate::jobs::options::{Options, Shown, Tags, setup_rows};
+use crate::jobs::options::{Options, Setup, Shown, Tags};
 use crate::jobs::queue_rules::{Rate, Retain};
 use crate::jobs::resources::{DeviceHolder, Resources, WorkerResources};
 use crate::types::JobId;
@@ -312,7 +311,7 @@ pub struct SetupShape(pub Arc<Setup>);
 
 impl Serialize for SetupShape {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let asked = setup_rows(&self.0).filter(|(_, differs, _)| *differs);
+        let asked = self.0.rows().filter(|(_, differs, _)| *differs);
         serializer.collect_map(asked.map(|(name, _, value)| (name, OptionShape(value))))
     }
 }

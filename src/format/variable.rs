@@ -4,7 +4,7 @@ use std::env::{self, VarError};
 use std::fmt;
 use std::str::FromStr;
 
-use crate::jobs::command_setup::variable_fault;
+use crate::jobs::options::variable_fault;
 
 /// `--here` repeats each GPU variable under this prefix, so that a worker can tell it from one of
 /// `--env`. Such a mark counts only while both have the same value.

@@ -29,7 +29,7 @@ pub enum Action {
 }
 
 /// How a manual retry differs from the plain one.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RetryMode {
     /// The jobs do not wait for prerequisites, batches or start times. This also unblocks a job
     /// that is still waiting after an earlier retry.
@@ -37,8 +37,58 @@ pub struct RetryMode {
     pub keeps: KeptProgress,
 }
 
+/// Which jobs an update of options applies to. Frames and the log have it as `for_retry`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum UpdateTarget {
+    #[default]
+    Pending,
+    /// Failed and cancelled jobs, which the caller is about to retry.
+    ForRetry,
+}
+
+impl From<bool> for UpdateTarget {
+    fn from(for_retry: bool) -> Self {
+        if for_retry { Self::ForRetry } else { Self::Pending }
+    }
+}
+
+impl From<UpdateTarget> for bool {
+    fn from(target: UpdateTarget) -> Self {
+        target == UpdateTarget::ForRetry
+    }
+}
+
+/// Whether a redo changes its jobs. Frames and the log have it as `dry_run`.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "bool", into = "bool")]
+pub enum RedoMode {
+    #[default]
+    Apply,
+    /// Return the results, but change nothing.
+    DryRun,
+}
+
+impl RedoMode {
+    pub(crate) fn is_apply(&self) -> bool {
+        *self == Self::Apply
+    }
+}
+
+impl From<bool> for RedoMode {
+    fn from(dry_run: bool) -> Self {
+        if dry_run { Self::DryRun } else { Self::Apply }
+    }
+}
+
+impl From<RedoMode> for bool {
+    fn from(mode: RedoMode) -> Self {
+        !mode.is_apply()
+    }
+}
+
 /// What a manual retry keeps of a job's progress.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum KeptProgress {
     /// The job loses its checkpoints, waits and signals.
     Nothing,
@@ -50,6 +100,9 @@ pub enum KeptProgress {
 }
 
 impl RetryMode {
+    /// A retry that does not wait for prerequisites, batches or start times.
+    pub const IGNORING_AFTER: Self = Self { ignores_after: true, keeps: KeptProgress::Steps };
+
     /// A retry that starts from the beginning.
     pub const RESTART: Self = Self { ignores_after: false, keeps: KeptProgress::Nothing };
 

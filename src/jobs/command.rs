@@ -8,14 +8,13 @@ use serde::ser::SerializeTuple;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange};
-use crate::jobs::bulk::{BulkOutcome, RunStaged, Stage};
-#[cfg(feature = "server")]
-use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::bulk::{
+    BulkOutcome, KeptProgress, RedoMode, RetryMode, RunStaged, Stage, UpdateTarget,
+};
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::FailureWrite;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::clock_change::{ClockChange, CronMove};
-use crate::jobs::command_setup::shared_env::SharedEnvSource;
 use crate::jobs::cron::{CronChange, NewCron, Placing};
 use crate::jobs::dependencies::Members;
 use crate::jobs::duration::format_ms;
@@ -29,6 +28,7 @@ use crate::jobs::lease::{ForgetOutcome, ProcessClaim};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep};
 use crate::jobs::options::Tags;
+use crate::jobs::options::shared_env::SharedEnvSource;
 use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::List;
 use crate::types::{
@@ -47,10 +47,10 @@ pub struct Stamped {
 
 /// Declares [`Command`] and its encoding in the log. A `derived` command's argument is nil, its
 /// only field, or an array of its fields. `as List` decodes a long list through [`List`].
-/// `queue/codec.rs` encodes the arguments of `custom` commands.
+/// `queue/codec.rs` has the codes and arguments of `custom` commands.
 macro_rules! commands {
     (
-        custom { $($(#[$custom_doc:meta])* $custom:ident $types:tt = $custom_code:ident,)* }
+        custom { $($(#[$custom_doc:meta])* $custom:ident $types:tt,)* }
         derived {
             $($(#[$doc:meta])* $name:ident $(($($field:ident: $type:ty),+))?
                 = $code:literal $(as $wrapper:ident)?,)*
@@ -64,33 +64,24 @@ macro_rules! commands {
         }
 
         impl Command {
-    #[cfg(feature = "server")]
-    pub(crate) fn retrying(ids: Vec<JobId>, mode: RetryMode) -> Self {
-        match (mode.keeps, mode.ignores_after) {
-            (KeptProgress::Steps, false) => Self::RetryJob(ids),
-            (KeptProgress::Steps, true) => Self::RetryJobIgnoringAfter(ids),
-            (KeptProgress::Nothing, ignores_after) => Self::RestartJob(ids, ignores_after),
-            (KeptProgress::StepsAndWaits, ignores_after) => {
-                Self::RetryJobKeepingWaits(ids, ignores_after)
-            }
-        }
-    }
-
-            pub(crate) fn code_and_name(&self) -> (u8, &'static str) {
+            fn name(&self) -> &'static str {
                 match self {
-                    $(Self::$custom { .. } => ($custom_code, stringify!($custom)),)*
-                    $(Self::$name { .. } => ($code, stringify!($name)),)*
+                    $(Self::$custom { .. } => stringify!($custom),)*
+                    $(Self::$name { .. } => stringify!($name),)*
                 }
             }
         }
 
         #[cfg_attr(not(feature = "server"), expect(dead_code, reason = "only nodes have a log"))]
         impl Command {
-            /// Writes the argument of a `derived` command.
-            pub(crate) fn serialize_argument<F: SerializeTuple>(&self, form: &mut F) -> Result<(), F::Error> {
+            /// Writes the code and the argument of a `derived` command.
+            pub(crate) fn serialize_derived<F: SerializeTuple>(&self, form: &mut F) -> Result<(), F::Error> {
                 match self {
                     $(Self::$custom { .. })|* => unreachable!("a custom command has no encoder"),
-                    $(Self::$name $(($($field),+))? => form.serialize_element(&($($($field),+)?)),)*
+                    $(Self::$name $(($($field),+))? => {
+                        form.serialize_element::<u8>(&$code)?;
+                        form.serialize_element(&($($($field),+)?))
+                    })*
                 }
             }
 
@@ -110,39 +101,38 @@ macro_rules! commands {
     };
 }
 
-pub(crate) const SUBMIT_JOB: u8 = 1;
-pub(crate) const CHANGE_WORKER: u8 = 23;
-pub(crate) const SUBMIT_ATOMIC: u8 = 28;
-pub(crate) const BY: u8 = 30;
-pub(crate) const SUBMIT_ELEMENTS: u8 = 56;
-pub(crate) const CALL: u8 = 61;
-
-// Codes are part of the log format and are never reused. A new command takes the next higher code.
+// Codes are part of the log format and are never reused. A new command takes a code above those
+// here and in `queue/codec.rs`.
 commands! {
     custom {
         /// Adds pending jobs in order. Each is accepted or rejected independently.
-        SubmitJob(Vec<NewJob>) = SUBMIT_JOB,
-        /// Adds all of these jobs, or none of them.
-        SubmitAtomic(Vec<NewJob>) = SUBMIT_ATOMIC,
-        /// Like [`Command::SubmitAtomic`]. Every job but an array's own also gets these variables.
-        SubmitElements(Vec<NewJob>, SharedEnvSource) = SUBMIT_ELEMENTS,
+        SubmitJob(Vec<NewJob>),
+        /// Adds all of these jobs, or none of them. Every job but an array's own also gets the
+        /// shared variables.
+        SubmitAtomic(Vec<NewJob>, Option<SharedEnvSource>),
         /// Submits a running attempt's child, or an array and its elements, and waits for it. Once
         /// the call is made, only returns its state.
-        Call(Vec<NewJob>, Box<CallCommand>) = CALL,
-        ChangeWorker(WorkerId, Intake) = CHANGE_WORKER,
+        Call(Vec<NewJob>, Box<CallCommand>),
+        ChangeWorker(WorkerId, Intake),
+        /// Registers a worker, or a new incarnation of one. With a claim, the worker obeys long
+        /// leases, and the new incarnation adopts the attempts that its process has kept.
+        RegisterWorker(Registration, Option<ProcessClaim>),
+        /// Reports the results of attempts, applied independently and in order.
+        BatchUpdateJobStatus(Vec<AttemptReport>),
+        /// Retries failed or cancelled jobs as if they were new.
+        RetryJob(Vec<JobId>, RetryMode),
+        /// Returns the outcome of a running attempt's wait, or seals the attempt. The wait ends
+        /// with its signal, or when the given child has finished.
+        Wait(Box<WaitRequest>, Option<JobId>),
         /// Runs a command on behalf of a caller. Never nested.
-        By(By, Box<Self>) = BY,
+        By(By, Box<Self>),
     }
     derived {
         /// Assigns at most [`crate::types::ASSIGNMENTS_PER_ENTRY_MAX`] pending jobs. The pair at
         /// position `i` gets `Fence::new(index, i)`, even if earlier pairs were skipped.
         AssignJob(pairs: Vec<Pair>) = 2 as List,
-        /// Registers a worker, or a new incarnation of one.
-        RegisterWorker(registration: Registration) = 3,
-        /// Reports the result of one attempt.
+        /// Reports the result of one attempt, and nothing else about it.
         UpdateJobStatus(update: StatusUpdate) = 4,
-        /// Reports the results of several attempts, applied independently and in order.
-        BatchUpdateJobStatus(updates: Vec<StatusUpdate>) = 5 as List,
         /// Cancels pending or running jobs.
         CancelJob(ids: Vec<JobId>) = 6,
         /// Requeues a worker's jobs without using up an attempt.
@@ -156,8 +146,6 @@ commands! {
         /// Advances the log clock so that an expired timer fires, and does nothing else.
         Tick = 10,
         ChangeQueue(queue: QueueName, change: QueueChange) = 11,
-        /// Retries failed or cancelled jobs as if they were new.
-        RetryJob(ids: Vec<JobId>) = 12,
         /// Removes finished jobs.
         PurgeJob(ids: Vec<JobId>) = 13,
         ReportProgress(report: ProgressReport) = 24,
@@ -170,11 +158,7 @@ commands! {
         CloseBatch(callback: JobId) = 25,
         /// Changes the tokens or the token requirement.
         ChangeKeys(change: KeyChange) = 29,
-        /// Retries jobs as [`Command::RetryJob`] does, but ignores their prerequisites, batches and
-        /// start times.
-        RetryJobIgnoringAfter(ids: Vec<JobId>) = 31 as List,
-        /// Like [`Command::PurgeJob`], but issued by the leader. Failed jobs that this command
-        /// purges are counted as dropped.
+        /// Removes finished jobs to free space. Failed jobs are counted as dropped.
         DropJob(ids: Vec<JobId>) = 32 as List,
         /// Postpones the deadline of a running attempt.
         ExtendAttempt(extension: Extension) = 33,
@@ -184,8 +168,6 @@ commands! {
         MarkDraining(workers: Vec<(WorkerId, Incarnation, bool)>) = 35 as List,
         ChangeLimits(change: LimitsChange) = 36,
         ChangeGroupRules(queue: QueueName, change: GroupRuleChange) = 37,
-        /// Like [`Command::BatchUpdateJobStatus`], but a failed attempt can say what happens next.
-        ReportAttempts(reports: Vec<AttemptReport>) = 38 as List,
         /// Ends the delays of pending jobs, and the holds on their groups.
         RunNow(ids: Vec<JobId>) = 39 as List,
         NoteAttempt(note: AttemptNote) = 40,
@@ -193,9 +175,6 @@ commands! {
         StageJobs(part: Stage) = 41,
         /// Starts a bulk operation, or returns its result.
         RunStaged(run: RunStaged) = 42,
-        /// Like [`Command::RegisterWorker`], for a worker that obeys long leases. The new
-        /// incarnation adopts the attempts that its process has kept.
-        RegisterProcess(registration: Registration, claim: ProcessClaim) = 43,
         /// Lengthens the leases of running attempts to these numbers of milliseconds.
         GrowLeases(leases: Vec<(JobId, Fence, u64)>) = 44 as List,
         /// Ends the attempts of these jobs that are still detached by the entries at these indexes.
@@ -207,43 +186,37 @@ commands! {
         MoveCrons(moves: Vec<CronMove>) = 48 as List,
         /// Saves or claims checkpoints, independently and in order.
         WriteCheckpoints(writes: Vec<CheckpointWrite>) = 49 as List,
-        /// Retries jobs, and discards their checkpoints. See [`Command::RetryJobIgnoringAfter`].
-        RestartJob(ids: Vec<JobId>, ignores_after: bool) = 50,
-        /// Changes the options of pending jobs, or with `for_retry` of failed and cancelled jobs.
-        UpdateJobs(ids: Vec<JobId>, correction: Box<Correction>, for_retry: bool) = 51,
-        /// Returns the outcome of a running attempt's wait, or seals the attempt.
-        WaitForSignal(request: Box<WaitRequest>) = 52,
+        /// Changes the options of jobs.
+        UpdateJobs(ids: Vec<JobId>, correction: Box<Correction>, target: UpdateTarget) = 51,
         SendSignal(signal: Box<NewSignal>) = 53,
         /// Sets whether the leader records the owners of new commands.
         SetOwners(enabled: bool) = 54,
         ChangeGroupException(queue: QueueName, group: GroupName, change: ExceptionChange) = 55,
-        /// Retries jobs, whose last waits keep their timeouts. See [`Command::RestartJob`].
-        RetryJobKeepingWaits(ids: Vec<JobId>, ignores_after: bool) = 57,
-        /// Like [`Command::WaitForSignal`], but the wait ends when this child has finished.
-        WaitForChild(request: Box<WaitRequest>, child: JobId) = 58,
         /// Saves, notes or forgets a step's failure, or records that its job has gone on.
         WriteFailure(write: Box<FailureWrite>) = 59,
         /// Forgets the saved failures, timeouts and failed calls that match a pattern.
-        RedoJobs(ids: Vec<JobId>, name: String, dry_run: bool) = 60,
+        RedoJobs(ids: Vec<JobId>, name: String, mode: RedoMode) = 60,
         /// Records that an application's declarations were applied.
         RecordDeclarations(queue: QueueName, fingerprints: Vec<u64>) = 62,
     }
 }
 
 impl Command {
+    /// Builds the command for a plain retry.
+    #[must_use]
+    pub fn retrying(ids: Vec<JobId>) -> Self {
+        Self::RetryJob(ids, RetryMode::default())
+    }
+
     /// Returns whether the log records who issued this command. Submits and reports have no author,
     /// because one entry can combine requests from several callers.
     #[cfg(feature = "server")]
     pub(crate) fn records_author(&self) -> bool {
         match self {
-            Self::RegisterWorker(_)
-            | Self::RegisterProcess(..)
+            Self::RegisterWorker(..)
             | Self::ForgetWorker(_)
             | Self::CancelJob(_)
-            | Self::RetryJob(_)
-            | Self::RetryJobIgnoringAfter(_)
-            | Self::RestartJob(..)
-            | Self::RetryJobKeepingWaits(..)
+            | Self::RetryJob(..)
             | Self::UpdateJobs(..)
             | Self::RedoJobs(..)
             | Self::ChangeLimits(_)
@@ -263,8 +236,7 @@ impl Command {
             | Self::RecordDeclarations(..)
             | Self::ChangeKeys(_) => true,
             Self::SubmitJob(_)
-            | Self::SubmitAtomic(_)
-            | Self::SubmitElements(..)
+            | Self::SubmitAtomic(..)
             | Self::AssignJob(_)
             | Self::UpdateJobStatus(_)
             | Self::BatchUpdateJobStatus(_)
@@ -278,7 +250,6 @@ impl Command {
             | Self::ExtendAttempt(_)
             | Self::ExpireAttempts(_)
             | Self::MarkDraining(_)
-            | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
             | Self::GrowLeases(_)
             | Self::ExpireLeases(_)
@@ -286,8 +257,7 @@ impl Command {
             | Self::MoveCrons(_)
             | Self::WriteCheckpoints(_)
             | Self::WriteFailure(_)
-            | Self::WaitForSignal(_)
-            | Self::WaitForChild(..)
+            | Self::Wait(..)
             | Self::Call(..)
             | Self::By(..) => false,
         }
@@ -315,10 +285,7 @@ impl Command {
     pub(crate) fn targeted_jobs(&self) -> &[JobId] {
         match self {
             Self::CancelJob(ids)
-            | Self::RetryJob(ids)
-            | Self::RetryJobIgnoringAfter(ids)
-            | Self::RestartJob(ids, _)
-            | Self::RetryJobKeepingWaits(ids, _)
+            | Self::RetryJob(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RedoJobs(ids, ..)
             | Self::RunNow(ids) => ids,
@@ -334,10 +301,7 @@ impl Command {
     pub(crate) fn targeted_job_list_mut(&mut self) -> Option<&mut Vec<JobId>> {
         match self {
             Self::CancelJob(ids)
-            | Self::RetryJob(ids)
-            | Self::RetryJobIgnoringAfter(ids)
-            | Self::RestartJob(ids, _)
-            | Self::RetryJobKeepingWaits(ids, _)
+            | Self::RetryJob(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RedoJobs(ids, ..)
             | Self::RunNow(ids) => Some(ids),
@@ -358,7 +322,7 @@ impl Command {
 
     #[cfg(feature = "server")]
     pub(crate) fn is_submit(&self) -> bool {
-        matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(_) | Self::SubmitElements(..))
+        matches!(self, Self::SubmitJob(_) | Self::SubmitAtomic(..))
     }
 
     /// Returns the command's name and a short description, for log listings.
@@ -369,18 +333,13 @@ impl Command {
                 let (name, description) = command.summary();
                 return (name, format!("{description}, by {}", by.name));
             }
-            Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs) => describe_list(jobs, |job| job.id),
-            // Programs look for this name.
-            Self::SubmitElements(jobs, _) => {
-                return ("SubmitAtomic", describe_list(jobs, |job| job.id));
+            Self::SubmitJob(jobs) | Self::SubmitAtomic(jobs, _) => {
+                describe_list(jobs, |job| job.id)
             }
             Self::CancelJob(ids)
-            | Self::RetryJob(ids)
-            | Self::RetryJobIgnoringAfter(ids)
+            | Self::RetryJob(ids, _)
             | Self::PurgeJob(ids)
             | Self::RunNow(ids)
-            | Self::RestartJob(ids, _)
-            | Self::RetryJobKeepingWaits(ids, _)
             | Self::UpdateJobs(ids, ..)
             | Self::RedoJobs(ids, ..)
             | Self::DropJob(ids) => describe_list(ids, |id| id),
@@ -389,19 +348,8 @@ impl Command {
             Self::ExpireAttempts(attempts) => describe_list(attempts, |(job, _)| job),
             Self::MarkDraining(workers) => describe_list(workers, |(worker, ..)| worker),
             Self::ChangeGroupRules(queue, change) => format!("{queue}: {}", change.in_words()),
-            Self::ReportAttempts(reports) => {
-                let description = describe_list(reports, |report| report.update.job);
-                // Usage alone does not change the name, which programs look for.
-                match (reports.iter().all(|it| it.next == NextStep::Usual), reports.len()) {
-                    (true, 1) => return ("UpdateJobStatus", description),
-                    (true, _) => return ("BatchUpdateJobStatus", description),
-                    (false, _) => description,
-                }
-            }
             Self::NoteAttempt(note) => note.job.to_string(),
-            Self::WaitForSignal(it) | Self::WaitForChild(it, _) => {
-                format!("{}: {}", it.job, it.name)
-            }
+            Self::Wait(it, _) => format!("{}: {}", it.job, it.name),
             Self::Call(_, it) => format!("{}: {}", it.wait.job, it.wait.name),
             Self::WriteFailure(it) => format!("{}: {}", it.job, it.name),
             Self::SendSignal(it) => format!("{}: {}", it.job, it.name),
@@ -418,9 +366,7 @@ impl Command {
             Self::AssignJob(pairs) => {
                 describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
             }
-            Self::RegisterWorker(it) => format!("{} with {} slots", it.worker, it.slots),
-            // The specification has one name for all registrations.
-            Self::RegisterProcess(it, _) => return Self::RegisterWorker(it.clone()).summary(),
+            Self::RegisterWorker(it, _) => format!("{} with {} slots", it.worker, it.slots),
             Self::GrowLeases(leases) => {
                 describe_list(leases, |(job, _, ms)| format!("{job} to {}", format_ms(*ms)))
             }
@@ -429,7 +375,7 @@ impl Command {
             Self::ChangeClock(change) => change.describe(),
             Self::MoveCrons(moves) => describe_list(moves, |it| &it.name),
             Self::UpdateJobStatus(update) => update.job.to_string(),
-            Self::BatchUpdateJobStatus(updates) => describe_list(updates, |update| update.job),
+            Self::BatchUpdateJobStatus(reports) => describe_list(reports, |it| it.update.job),
             Self::ReleaseJob(release) => format!("{} of {}", release.jobs.len(), release.worker),
             Self::WorkerLost(workers) => describe_list(workers, |(worker, _)| worker),
             Self::SetLimits(limits) => format!("{} finished jobs kept", limits.finished_count_max),
@@ -447,7 +393,28 @@ impl Command {
             }
             Self::FireCron(fires) => describe_list(fires, |fire| &fire.name),
         };
-        (self.code_and_name().1, description)
+        (self.listed_name(), description)
+    }
+
+    /// Returns the name in log listings, which programs look for.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others have one name")]
+    fn listed_name(&self) -> &'static str {
+        match self {
+            Self::RetryJob(_, mode) => match mode.keeps {
+                KeptProgress::Nothing => "RestartJob",
+                KeptProgress::StepsAndWaits => "RetryJobKeepingWaits",
+                KeptProgress::Steps if mode.ignores_after => "RetryJobIgnoringAfter",
+                KeptProgress::Steps => "RetryJob",
+            },
+            Self::BatchUpdateJobStatus(reports) => match reports.as_slice() {
+                all if all.iter().any(|it| it.next != NextStep::Usual) => "ReportAttempts",
+                [only] if !only.is_status_only() => "UpdateJobStatus",
+                _ => self.name(),
+            },
+            Self::Wait(_, None) => "WaitForSignal",
+            Self::Wait(_, Some(_)) => "WaitForChild",
+            _ => self.name(),
+        }
     }
 }
 

@@ -18,6 +18,7 @@ pub(crate) const LEASE_MS_MAX: u64 = 24 * 3_600_000;
 
 /// An automatic lease grows to each of these lengths once the attempt has run for that long. The
 /// wait for a dead host therefore never exceeds the work that the lease protects.
+#[cfg(feature = "server")]
 const AUTO_STEPS_MS: [u64; 2] = [30_000, 300_000];
 
 /// An at-most-once job starts at the last step, because a short lease only buys a quick restart.
@@ -63,6 +64,7 @@ impl Lease {
     }
 
     /// Returns the length of the lease for an attempt that has run for `age_ms`.
+    #[cfg(feature = "server")]
     pub(crate) fn length_ms(self, age_ms: u64) -> u64 {
         match self {
             Self::Auto => {

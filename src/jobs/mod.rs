@@ -6,7 +6,6 @@ pub mod change;
 pub(crate) mod checkpoints;
 pub(crate) mod clock_change;
 pub mod command;
-pub mod command_setup;
 pub mod cron;
 mod cron_origin;
 pub mod cron_spec;

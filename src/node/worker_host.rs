@@ -53,10 +53,8 @@ impl NodeHost {
     /// Notifies the replica when the worker registers a new incarnation. Returns whether the
     /// request may be sent.
     fn notify_replica_if_registration(&self, request: &Request) -> bool {
-        let (Request::RegisterWorker(new) | Request::RegisterProcess(new, _)) = request else {
-            return true;
-        };
-        if matches!(request, Request::RegisterProcess(_, process) if process.needs_account) {
+        let Request::RegisterWorker(new, process) = request else { return true };
+        if process.as_ref().is_some_and(|it| it.needs_account) {
             return true;
         }
         let (worker, incarnation) = (new.worker.clone(), new.incarnation);
@@ -91,10 +89,7 @@ impl Host for NodeHost {
 /// Returns whether a request needs a ready node. A worker must not send heartbeats while its
 /// replica has no leader. The worker would be assigned jobs but never receive them.
 pub(crate) fn requires_ready_node(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::RegisterWorker(_) | Request::RegisterProcess(..) | Request::Heartbeat { .. }
-    )
+    matches!(request, Request::RegisterWorker(..) | Request::Heartbeat { .. })
 }
 
 /// Returns the error for a request that arrives before the node is ready.

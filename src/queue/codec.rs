@@ -1,7 +1,7 @@
 //! Encodes and decodes the commands in the log.
 //!
 //! An entry is the MessagePack array `[now, code, argument]`, and structs are arrays of their
-//! fields. `jobs/command.rs` declares the codes and most arguments. A submitted job is `[id,
+//! fields. `jobs/command.rs` declares most codes and arguments. A submitted job is `[id,
 //! queue, body]` or `[id, queue, body, options]`. The body is an array of strings for a command, or
 //! binary for a payload. The options are a map of the non-default values.
 
@@ -13,16 +13,35 @@ use serde::de::{Deserialize, DeserializeSeed, Deserializer, SeqAccess, Visitor};
 use serde::ser::{Serialize, SerializeSeq, SerializeTuple, Serializer};
 
 use crate::jobs::access::By;
-use crate::jobs::command::{
-    BY, CALL, CHANGE_WORKER, Command, SUBMIT_ATOMIC, SUBMIT_ELEMENTS, SUBMIT_JOB, Stamped,
-};
+use crate::jobs::bulk::{KeptProgress, RetryMode};
+use crate::jobs::command::{Command, Stamped, StatusUpdate};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{Body, NewJob};
+use crate::jobs::next_step::AttemptReport;
 use crate::jobs::options::{Known, Options};
 use crate::msgpack::PackError;
-use crate::msgpack::unpack::{ListOf, Structs, unpack, unpack_seed};
+use crate::msgpack::unpack::{List, ListOf, Structs, unpack, unpack_seed};
 use crate::queue::codec_fast_path;
 use crate::types::{JobId, Millis, QueueName};
+
+// The codes of the `custom` commands. A command that has gained an argument has several codes, and
+// is written with the oldest one that can express it.
+const SUBMIT_JOB: u8 = 1;
+const REGISTER_WORKER: u8 = 3;
+const REPORT_STATUSES: u8 = 5;
+const RETRY: u8 = 12;
+const CHANGE_WORKER: u8 = 23;
+const SUBMIT_ATOMIC: u8 = 28;
+const BY: u8 = 30;
+const RETRY_IGNORING_AFTER: u8 = 31;
+const REPORT_ATTEMPTS: u8 = 38;
+const REGISTER_PROCESS: u8 = 43;
+const RESTART: u8 = 50;
+const WAIT_FOR_SIGNAL: u8 = 52;
+const SUBMIT_ELEMENTS: u8 = 56;
+const RETRY_KEEPING_WAITS: u8 = 57;
+const WAIT_FOR_CHILD: u8 = 58;
+const CALL: u8 = 61;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
@@ -49,12 +68,11 @@ fn encode_with_serde(stamped: &Stamped) -> Bytes {
 fn estimate_body_bytes(command: &Command) -> usize {
     #[expect(clippy::wildcard_enum_match_arm, reason = "other commands have no bodies")]
     match command {
-        Command::SubmitJob(jobs)
-        | Command::SubmitAtomic(jobs)
-        | Command::SubmitElements(jobs, _)
-        | Command::Call(jobs, _) => jobs.iter().map(|job| job.body.len() + 64).sum(),
-        Command::BatchUpdateJobStatus(updates) => {
-            updates.iter().map(|update| update.verdict.output.len() + 48).sum()
+        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs, _) | Command::Call(jobs, _) => {
+            jobs.iter().map(|job| job.body.len() + 64).sum()
+        }
+        Command::BatchUpdateJobStatus(reports) => {
+            reports.iter().map(|it| it.update.verdict.output.len() + 48).sum()
         }
         Command::UpdateJobStatus(update) => update.verdict.output.len(),
         Command::AssignJob(pairs) => pairs.len() * 40,
@@ -94,6 +112,15 @@ impl DecodeError {
     }
 }
 
+/// Returns whether a report command with this code has a list, and where each report has its
+/// output. Each step is the position of the next value in its array.
+pub(crate) fn layout_of_reports(code: u64) -> (bool, &'static [usize]) {
+    match u8::try_from(code) {
+        Ok(REPORT_ATTEMPTS) => (true, &[0, 2, 2]),
+        other => (other == Ok(REPORT_STATUSES), &[2, 2]),
+    }
+}
+
 /// Serializes a stamped command.
 struct StampedForm<'a>(&'a Stamped);
 
@@ -108,18 +135,43 @@ impl Serialize for StampedForm<'_> {
 
 /// Writes a command's code and argument.
 fn write_command<F: SerializeTuple>(form: &mut F, command: &Command) -> Result<(), F::Error> {
-    form.serialize_element(&command.code_and_name().0)?;
     #[expect(clippy::wildcard_enum_match_arm, reason = "other encodings are derived")]
     match command {
-        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs) => {
-            form.serialize_element(&NewJobs(jobs))
+        Command::SubmitJob(jobs) => write(form, SUBMIT_JOB, &NewJobs(jobs)),
+        Command::SubmitAtomic(jobs, None) => write(form, SUBMIT_ATOMIC, &NewJobs(jobs)),
+        Command::SubmitAtomic(jobs, Some(env)) => {
+            write(form, SUBMIT_ELEMENTS, &(NewJobs(jobs), env))
         }
-        Command::SubmitElements(jobs, env) => form.serialize_element(&(NewJobs(jobs), env)),
-        Command::Call(jobs, call) => form.serialize_element(&(NewJobs(jobs), call)),
-        Command::ChangeWorker(worker, intake) => form.serialize_element(&(worker, intake.code())),
-        Command::By(by, command) => form.serialize_element(&OnBehalf(by, command)),
-        _ => command.serialize_argument(form),
+        Command::Call(jobs, call) => write(form, CALL, &(NewJobs(jobs), call)),
+        Command::ChangeWorker(worker, intake) => {
+            write(form, CHANGE_WORKER, &(worker, intake.code()))
+        }
+        Command::RegisterWorker(new, None) => write(form, REGISTER_WORKER, new),
+        Command::RegisterWorker(new, Some(claim)) => write(form, REGISTER_PROCESS, &(new, claim)),
+        Command::BatchUpdateJobStatus(all) if all.iter().all(AttemptReport::is_status_only) => {
+            write(form, REPORT_STATUSES, &Vec::from_iter(all.iter().map(|it| &it.update)))
+        }
+        Command::BatchUpdateJobStatus(reports) => write(form, REPORT_ATTEMPTS, reports),
+        Command::RetryJob(ids, RetryMode { ignores_after, keeps }) => match keeps {
+            KeptProgress::Steps if *ignores_after => write(form, RETRY_IGNORING_AFTER, ids),
+            KeptProgress::Steps => write(form, RETRY, ids),
+            KeptProgress::Nothing => write(form, RESTART, &(ids, ignores_after)),
+            KeptProgress::StepsAndWaits => write(form, RETRY_KEEPING_WAITS, &(ids, ignores_after)),
+        },
+        Command::Wait(wait, None) => write(form, WAIT_FOR_SIGNAL, wait),
+        Command::Wait(wait, Some(child)) => write(form, WAIT_FOR_CHILD, &(wait, child)),
+        Command::By(by, command) => write(form, BY, &OnBehalf(by, command)),
+        _ => command.serialize_derived(form),
     }
+}
+
+fn write<F: SerializeTuple>(
+    form: &mut F,
+    code: u8,
+    argument: &impl Serialize,
+) -> Result<(), F::Error> {
+    form.serialize_element(&code)?;
+    form.serialize_element(argument)
 }
 
 /// Serializes `Command::By` as `[name, token, code, argument]`.
@@ -185,17 +237,43 @@ impl StampedSeed<'_> {
         seq: &mut A,
     ) -> Result<Command, A::Error> {
         let jobs = || ListOf(NewJobSeed::new(self.bytes));
+        let retry = |keeps| {
+            move |(ids, ignores_after)| Command::RetryJob(ids, RetryMode { ignores_after, keeps })
+        };
         let command = match code {
             SUBMIT_JOB => seq.next_element_seed(jobs())?.map(Command::SubmitJob),
-            SUBMIT_ATOMIC => seq.next_element_seed(jobs())?.map(Command::SubmitAtomic),
+            SUBMIT_ATOMIC => {
+                seq.next_element_seed(jobs())?.map(|it| Command::SubmitAtomic(it, None))
+            }
             SUBMIT_ELEMENTS => {
-                seq.next_element_seed(JobsSeed(self.bytes, Command::SubmitElements))?
+                let build = |jobs, env| Command::SubmitAtomic(jobs, Some(env));
+                seq.next_element_seed(JobsSeed(self.bytes, build))?
             }
             CALL => seq.next_element_seed(JobsSeed(self.bytes, Command::Call))?,
             CHANGE_WORKER => {
                 let (worker, intake) = next_element(seq)?;
                 let intake = Intake::from_code(intake).ok_or_else(unknown_intake_error)?;
                 Some(Command::ChangeWorker(worker, intake))
+            }
+            REGISTER_WORKER => seq.next_element()?.map(|new| Command::RegisterWorker(new, None)),
+            REGISTER_PROCESS => {
+                seq.next_element()?.map(|(new, claim)| Command::RegisterWorker(new, Some(claim)))
+            }
+            REPORT_STATUSES => seq.next_element::<List<StatusUpdate>>()?.map(|List(updates)| {
+                Command::BatchUpdateJobStatus(updates.into_iter().map(Into::into).collect())
+            }),
+            REPORT_ATTEMPTS => {
+                seq.next_element()?.map(|List(all)| Command::BatchUpdateJobStatus(all))
+            }
+            RETRY => seq.next_element()?.map(Command::retrying),
+            RETRY_IGNORING_AFTER => seq
+                .next_element()?
+                .map(|List(ids)| Command::RetryJob(ids, RetryMode::IGNORING_AFTER)),
+            RESTART => seq.next_element()?.map(retry(KeptProgress::Nothing)),
+            RETRY_KEEPING_WAITS => seq.next_element()?.map(retry(KeptProgress::StepsAndWaits)),
+            WAIT_FOR_SIGNAL => seq.next_element()?.map(|wait| Command::Wait(wait, None)),
+            WAIT_FOR_CHILD => {
+                seq.next_element()?.map(|(wait, child)| Command::Wait(wait, Some(child)))
             }
             _ => Command::deserialize_by_code(code, seq)?,
         };
@@ -422,7 +500,7 @@ mod tests {
             fields.prop_map(|((id, fence, completed, output_cut), exit_code, output, error)| {
                 let (output, layout) = (output.into(), Layout::NONE);
                 let verdict = Verdict { completed, exit_code, output, output_cut, error, layout };
-                StatusUpdate { job: JobId(id), fence: Fence(fence), verdict }
+                AttemptReport::from(StatusUpdate { job: JobId(id), fence: Fence(fence), verdict })
             });
         proptest::collection::vec(update, 0..5).prop_map(Command::BatchUpdateJobStatus)
     }
@@ -432,8 +510,8 @@ mod tests {
         fn fast_path_decodes_assignments_and_error_free_reports(
             command in prop_oneof![assignments(), reports()],
         ) {
-            let is_rare = |it: &StatusUpdate| {
-                it.verdict.error.is_some() || it.verdict.exit_code == Some(-1)
+            let is_rare = |it: &AttemptReport| {
+                it.update.verdict.error.is_some() || it.update.verdict.exit_code == Some(-1)
             };
             let is_left =
                 matches!(&command, Command::BatchUpdateJobStatus(all) if all.iter().any(is_rare));

@@ -9,12 +9,13 @@ use bytes::{Bytes, BytesMut};
 use crate::jobs::command::{Command, Pair, Stamped, StatusUpdate};
 use crate::jobs::groups::decode_group_only_options;
 use crate::jobs::job::{Body, NewJob, Verdict};
+use crate::jobs::next_step::AttemptReport;
 use crate::jobs::output_layout::Layout;
 use crate::msgpack::unpack::bears;
 use crate::msgpack::{Reader, put};
 use crate::types::{Fence, Incarnation, JobId, Millis, QueueName, WorkerId};
 
-/// The codes of the commands in `jobs/command.rs`.
+/// The codes of the commands in `jobs/command.rs` and `queue/codec.rs`.
 const SUBMIT: u64 = 1;
 const ASSIGN: u64 = 2;
 const REPORT_BATCH: u64 = 5;
@@ -119,7 +120,7 @@ fn decode_assignment(reader: &mut Reader<'_>, previous: &[Pair]) -> Option<Pair>
     Some(Pair { job, worker, incarnation: Incarnation(reader.unsigned().ok()?) })
 }
 
-fn decode_report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
+fn decode_report(reader: &mut Reader<'_>) -> Option<AttemptReport> {
     expect_field_count(reader, 3)?;
     let (job, fence) = (decode_id(reader)?, Fence(reader.unsigned().ok()?));
     expect_field_count(reader, 5)?;
@@ -132,5 +133,5 @@ fn decode_report(reader: &mut Reader<'_>) -> Option<StatusUpdate> {
     let output = reader.nil().ok()?.then(|| Bytes::copy_from_slice(output))?;
     let verdict =
         Verdict { completed, exit_code, output, output_cut, error: None, layout: Layout::NONE };
-    Some(StatusUpdate { job, fence, verdict })
+    Some(StatusUpdate { job, fence, verdict }.into())
 }

@@ -4,14 +4,13 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::error_summary::FailedAttempt;
 use crate::jobs::job::{
     AttemptView, Body, ERROR_BYTES_MAX, JobView, NewJob, OUTPUT_BYTES_MAX, Status, Verdict,
 };
-use crate::jobs::options::{Options, PRIORITY_MAX};
+use crate::jobs::options::{Options, PRIORITY_MAX, Setup};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::reason::Chosen;
 use crate::jobs::resources::Resources;

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use crate::jobs::access::By;
-use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::change::Change;
 use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
@@ -309,15 +308,17 @@ impl Machine {
                 self.changes.reserve(jobs.len());
                 Outcome::Submitted(self.submit_each(jobs, events))
             }
-            Command::SubmitAtomic(jobs) => {
+            Command::SubmitAtomic(jobs, None) => {
                 Outcome::SubmittedAtomic(self.submit_atomic(&EntryJobs::new(jobs), events))
             }
-            Command::SubmitElements(jobs, env) => self.submit_elements(jobs, env, events),
+            Command::SubmitAtomic(jobs, Some(env)) => self.submit_elements(jobs, env, events),
             Command::AssignJob(pairs) => Outcome::Assigned(self.assign_jobs(pairs, events)),
-            Command::RegisterWorker(registration) => {
+            Command::RegisterWorker(registration, None) => {
                 Outcome::Registered(self.register_worker(registration, None, events))
             }
-            Command::RegisterProcess(new, claim) => self.register_with_leases(new, claim, events),
+            Command::RegisterWorker(new, Some(claim)) => {
+                self.register_with_leases(new, claim, events)
+            }
             Command::GrowLeases(leases) => {
                 leases.iter().for_each(|&(job, fence, ms)| self.extend_lease(job, fence, ms));
                 Outcome::Ticked
@@ -332,11 +333,7 @@ impl Machine {
             Command::UpdateJobStatus(update) => {
                 Outcome::Updated(vec![self.apply_report(update, NextStep::Usual, events)])
             }
-            Command::BatchUpdateJobStatus(updates) => {
-                let each = updates.iter().map(|it| self.apply_report(it, NextStep::Usual, events));
-                Outcome::Updated(each.collect())
-            }
-            Command::ReportAttempts(reports) => {
+            Command::BatchUpdateJobStatus(reports) => {
                 let each = reports.iter().map(|it| {
                     self.apply_last_progress(it);
                     let outcome = self.apply_attempt_report(it, events);
@@ -380,36 +377,21 @@ impl Machine {
             Command::ChangeQueue(name, change) => {
                 Outcome::QueueChanged(self.change_queue_rules(name, *change))
             }
-            Command::RetryJob(ids) => {
-                self.retry_unless_array_elements_omitted(ids, RetryMode::default(), events)
+            Command::RetryJob(ids, mode) => {
+                self.retry_unless_array_elements_omitted(ids, *mode, events)
             }
-            Command::RetryJobIgnoringAfter(ids) => {
-                let mode = RetryMode { ignores_after: true, ..RetryMode::default() };
-                self.retry_unless_array_elements_omitted(ids, mode, events)
-            }
-            &Command::RestartJob(ref ids, ignores_after) => {
-                let mode = RetryMode { ignores_after, keeps: KeptProgress::Nothing };
-                self.retry_unless_array_elements_omitted(ids, mode, events)
-            }
-            &Command::RetryJobKeepingWaits(ref ids, ignores_after) => {
-                let mode = RetryMode { ignores_after, keeps: KeptProgress::StepsAndWaits };
-                self.retry_unless_array_elements_omitted(ids, mode, events)
-            }
-            Command::UpdateJobs(ids, correction, for_retry) => Outcome::JobsChanged(
-                ids.iter().map(|id| self.update_job(*id, correction, *for_retry)).collect(),
+            Command::UpdateJobs(ids, correction, target) => Outcome::JobsChanged(
+                ids.iter().map(|id| self.update_job(*id, correction, *target)).collect(),
             ),
             Command::WriteCheckpoints(writes) => {
                 Outcome::Checkpoints(writes.iter().map(|it| self.write_checkpoint(it)).collect())
             }
             Command::WriteFailure(write) => Outcome::FailureWritten(self.write_failure(write)),
-            Command::RedoJobs(ids, name, dry_run) => {
-                Outcome::JobsChanged(ids.iter().map(|id| self.redo(*id, name, *dry_run)).collect())
+            Command::RedoJobs(ids, name, mode) => {
+                Outcome::JobsChanged(ids.iter().map(|id| self.redo(*id, name, *mode)).collect())
             }
-            Command::WaitForSignal(request) => {
-                Outcome::WaitState(self.start_or_resolve_wait(request, None, events).map(Box::new))
-            }
-            Command::WaitForChild(request, child) => Outcome::WaitState(
-                self.start_or_resolve_wait(request, Some(*child), events).map(Box::new),
+            Command::Wait(request, child) => Outcome::WaitState(
+                self.start_or_resolve_wait(request, *child, events).map(Box::new),
             ),
             Command::Call(jobs, call) => {
                 Outcome::Called(call.wait.job, self.call(call, jobs, events).map(Box::new))

@@ -211,15 +211,12 @@ impl<W> Replica<W> {
     }
 }
 
-/// Returns the oldest command that can carry these reports.
+/// Returns the shortest command that can carry these reports.
 fn command_for_reports(reports: Vec<AttemptReport>) -> Command {
-    if !reports.iter().all(AttemptReport::is_status_only) {
-        return Command::ReportAttempts(reports);
-    }
-    let updates: Vec<_> = reports.into_iter().map(|report| report.update).collect();
-    match <[StatusUpdate; 1]>::try_from(updates) {
-        Ok([update]) => Command::UpdateJobStatus(update),
-        Err(updates) => Command::BatchUpdateJobStatus(updates),
+    match <[AttemptReport; 1]>::try_from(reports) {
+        Ok([only]) if only.is_status_only() => Command::UpdateJobStatus(only.update),
+        Ok(one) => Command::BatchUpdateJobStatus(one.into()),
+        Err(reports) => Command::BatchUpdateJobStatus(reports),
     }
 }
 

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use crate::jobs::command::{Command, Stamped, StatusUpdate};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::msgpack::{PackError, Reader};
+use crate::queue::codec::layout_of_reports;
 use crate::queue::kept_output::StoredPart;
 use crate::queue::machine::Machine;
 use crate::queue::payload_store::{InEntry, Kept, STORED_BYTES_MIN, offset_in};
@@ -21,10 +22,9 @@ pub(super) fn has_large_payload(command: &Command) -> bool {
 fn large_payloads(command: &Command) -> impl Iterator<Item = (&NewJob, &Bytes)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "only submits contain payloads")]
     let jobs = match if let Command::By(_, inner) = command { inner } else { command } {
-        Command::SubmitJob(jobs)
-        | Command::SubmitAtomic(jobs)
-        | Command::SubmitElements(jobs, _)
-        | Command::Call(jobs, _) => jobs.as_slice(),
+        Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs, _) | Command::Call(jobs, _) => {
+            jobs.as_slice()
+        }
         _ => &[],
     };
     jobs.iter().filter_map(|job| match &job.body {
@@ -61,15 +61,16 @@ fn locate_large_outputs_in_entry(
     let updates: Vec<&StatusUpdate> = match command {
         _ if entry.data.len() <= OUTPUT_BYTES_MAX || !machine.has_kept_outputs() => Vec::new(),
         Command::UpdateJobStatus(update) => vec![update],
-        Command::BatchUpdateJobStatus(updates) => updates.iter().collect(),
-        Command::ReportAttempts(reports) => reports.iter().map(|report| &report.update).collect(),
+        Command::BatchUpdateJobStatus(reports) => {
+            reports.iter().map(|report| &report.update).collect()
+        }
         _ => Vec::new(),
     };
     if updates.iter().all(|update| update.verdict.output.len() <= OUTPUT_BYTES_MAX) {
         return Vec::new();
     }
     // An output that is not found stays in memory until the next snapshot.
-    let encoded = encoded_outputs(&entry.data, command).unwrap_or_default();
+    let encoded = encoded_outputs(&entry.data).unwrap_or_default();
     let found = updates.into_iter().zip(encoded).filter_map(|(update, encoded)| {
         let job = machine.job(update.job)?;
         let body = Arc::clone(job.stored_part(StoredPart::Output)?);
@@ -82,17 +83,12 @@ fn locate_large_outputs_in_entry(
 }
 
 /// Returns the output of each report, as a slice of the encoded entry.
-fn encoded_outputs<'a>(data: &'a [u8], command: &Command) -> Result<Vec<&'a [u8]>, PackError> {
-    // Each step is the position of the next value in its array: `verdict`, then `output`.
-    let (is_list, path): (bool, &[usize]) = if matches!(command, Command::ReportAttempts(_)) {
-        (true, &[0, 2, 2])
-    } else {
-        (matches!(command, Command::BatchUpdateJobStatus(_)), &[2, 2])
-    };
+fn encoded_outputs(data: &[u8]) -> Result<Vec<&[u8]>, PackError> {
     let mut reader = Reader::new(data);
     reader.array_head()?;
-    // The time and the command's code.
-    (0..2).try_for_each(|_| reader.skip())?;
+    // The time.
+    reader.skip()?;
+    let (is_list, path) = layout_of_reports(reader.unsigned()?);
     let count = if is_list { reader.array_head()? } else { 1 };
     (0..count).map(|_| read_bytes_at_path(&mut reader, path)).collect()
 }

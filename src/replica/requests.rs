@@ -4,7 +4,7 @@ use crate::jobs::bulk::{RetryMode, RunStaged, Stage};
 use crate::jobs::command::{Command, Registration};
 use crate::jobs::declarations::DeclareMode;
 use crate::jobs::intake::ProgressReport;
-use crate::jobs::job::signals::{NewSignal, SendOptions, WaitRequest};
+use crate::jobs::job::signals::{NewSignal, SendRequest};
 use crate::jobs::lease::{Process, ProcessClaim};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::queue::declarations::fingerprint;
@@ -26,9 +26,8 @@ impl<W> Replica<W> {
             Request::SubmitJob(job) => self.submit(job, waiter, arrived),
             Request::SubmitBatch(jobs) => self.submit_batch(jobs, waiter, arrived),
             Request::SubmitAtomic(jobs) => self.submit_atomic(jobs, waiter, arrived),
-            Request::RegisterWorker(new) => self.register_worker(new, None, waiter, arrived),
-            Request::RegisterProcess(new, process) => {
-                self.register_worker(new, Some(process), waiter, arrived);
+            Request::RegisterWorker(new, process) => {
+                self.register_worker(new, process, waiter, arrived)
             }
             Request::ForgetWorker { worker } => {
                 self.propose_for_request(Command::ForgetWorker(worker), waiter, arrived);
@@ -54,10 +53,7 @@ impl<W> Replica<W> {
             Request::UpdateJobStatus(update) => {
                 self.buffer_reports(vec![update.into()], waiter, arrived)
             }
-            Request::BatchUpdateJobStatus(updates) => {
-                self.buffer_reports(updates.into_iter().map(Into::into).collect(), waiter, arrived);
-            }
-            Request::ReportAttempts(reports) => {
+            Request::BatchUpdateJobStatus(reports) => {
                 self.propose_attempt_reports(reports, waiter, arrived)
             }
             Request::NoteAttempt(note) => {
@@ -69,55 +65,11 @@ impl<W> Replica<W> {
                 Some(refusal) if self.raft.role() == Role::Leader => self.reject(waiter, refusal),
                 _ => self.propose_for_request(Command::WriteFailure(write), waiter, arrived),
             },
-            Request::WaitForSignal(wait) => {
-                self.propose_for_request(Command::WaitForSignal(wait), waiter, arrived);
+            Request::Wait(wait, child) => {
+                self.propose_for_request(Command::Wait(wait, child), waiter, arrived)
             }
             Request::Call(call) => self.call(*call, waiter, arrived),
-            Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
-                let wait =
-                    WaitRequest { stop, ..WaitRequest::new((job, fence), &name, timeout_ms, call) };
-                self.propose_for_request(
-                    Command::WaitForChild(Box::new(wait), child),
-                    waiter,
-                    arrived,
-                );
-            }
-            Request::SendSignal { id, name, value, json } => {
-                let options = SendOptions::default();
-                self.propose_signal(
-                    NewSignal::new(id, &name, value, json),
-                    options,
-                    waiter,
-                    arrived,
-                );
-            }
-            Request::SendKeyedSignal { id, name, value, json, key } => {
-                let options = SendOptions { key: Some(key), ..SendOptions::default() };
-                self.propose_signal(
-                    NewSignal::new(id, &name, value, json),
-                    options,
-                    waiter,
-                    arrived,
-                );
-            }
-            Request::AnswerWait { id, name, value, json, key, wait } => {
-                let options = SendOptions { key, replace: false, wait: Some(wait) };
-                self.propose_signal(
-                    NewSignal::new(id, &name, value, json),
-                    options,
-                    waiter,
-                    arrived,
-                );
-            }
-            Request::ReplaceSignal { id, name, value, json, key } => {
-                let options = SendOptions { key, replace: true, wait: None };
-                self.propose_signal(
-                    NewSignal::new(id, &name, value, json),
-                    options,
-                    waiter,
-                    arrived,
-                );
-            }
+            Request::SendSignal(send) => self.propose_signal(*send, waiter, arrived),
             Request::NoteWaitError { job, fence, error } => {
                 self.note_wait_error((job, fence), error, waiter, arrived);
             }
@@ -145,12 +97,12 @@ impl<W> Replica<W> {
                 self.propose_for_request(Command::CancelJob(ids), waiter, arrived);
             }
             Request::RetryJobs { ids, mode } => self.retry_jobs(ids, mode, waiter, arrived),
-            Request::RedoJobs { ids, name, dry_run } => {
-                self.propose_for_request(Command::RedoJobs(ids, name, dry_run), waiter, arrived);
+            Request::RedoJobs { ids, name, mode } => {
+                self.propose_for_request(Command::RedoJobs(ids, name, mode), waiter, arrived);
             }
-            Request::UpdateJobs { ids, options, for_retry } => {
+            Request::UpdateJobs { ids, options, target } => {
                 self.propose_for_request(
-                    Command::UpdateJobs(ids, options, for_retry),
+                    Command::UpdateJobs(ids, options, target),
                     waiter,
                     arrived,
                 );
@@ -247,7 +199,7 @@ impl<W> Replica<W> {
         }
     }
 
-    /// Responds with this node's view, which must be the leader's unless `local` is set.
+    /// Responds with this node's view, unless the leader's is wanted and this node does not lead.
     fn serve_status(&mut self, of: Viewpoint, findings: Findings, waiter: W) {
         if of == Viewpoint::Leader && self.raft.role() != Role::Leader {
             let refusal = self.not_leader_error();
@@ -263,13 +215,9 @@ impl<W> Replica<W> {
         self.respond(waiter, reply);
     }
 
-    fn propose_signal(
-        &mut self,
-        signal: Result<NewSignal, String>,
-        options: SendOptions,
-        waiter: W,
-        arrived: Ticks,
-    ) {
+    fn propose_signal(&mut self, send: SendRequest, waiter: W, arrived: Ticks) {
+        let SendRequest { id, name, value, json, options } = send;
+        let signal = NewSignal::new(id, &name, value, json);
         match signal.map(|signal| Box::new(NewSignal { options, ..signal })) {
             Ok(signal) => self.propose_for_request(Command::SendSignal(signal), waiter, arrived),
             Err(fault) => self.reject(waiter, Refusal::invalid(fault)),
@@ -307,7 +255,7 @@ impl<W> Replica<W> {
             reports.iter_mut().for_each(|it| leader.wait_errors.append_to_error(&mut it.update));
         }
         let waits = Waits::Reports(vec![Report { waiter, count: reports.len() }]);
-        self.flush_buffered_then_propose(Command::ReportAttempts(reports), arrived, waits);
+        self.flush_buffered_then_propose(Command::BatchUpdateJobStatus(reports), arrived, waits);
     }
 
     fn register_worker(
@@ -337,10 +285,7 @@ impl<W> Replica<W> {
         if let Some(leader) = self.leader.as_mut().filter(|_| is_successor && has_crashed) {
             leader.liveness.distrust(&worker);
         }
-        let command = match process {
-            Some(process) => Command::RegisterProcess(new, process),
-            None => Command::RegisterWorker(new),
-        };
+        let command = Command::RegisterWorker(new, process);
         let waits = Waits::Registration { waiter, worker: worker.clone(), incarnation };
         if let Some(index) = self.propose(command, arrived, waits).filter(|_| is_successor)
             && let Some(leader) = &mut self.leader
@@ -357,7 +302,7 @@ impl<W> Replica<W> {
         }
         match self.ended_call_rejection(&ids) {
             Some(refusal) => self.reject(waiter, refusal),
-            None => self.propose_for_request(Command::retrying(ids, mode), waiter, arrived),
+            None => self.propose_for_request(Command::RetryJob(ids, mode), waiter, arrived),
         }
     }
 

@@ -61,7 +61,7 @@ pub enum Reply {
         /// The jobs in `held` that the worker no longer owns.
         withdrawn: Vec<Withdrawn>,
     },
-    /// The response to a [`Request::RegisterProcess`] from a cluster that grants long leases.
+    /// The response to a process's [`Request::RegisterWorker`], if the cluster grants long leases.
     ProcessRegistered {
         /// The kept attempts that the worker no longer owns.
         withdrawn: Vec<Withdrawn>,

@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, KeyChange, Right};
-use crate::jobs::bulk::{Action, KeptProgress, OperationId, RetryMode};
+use crate::jobs::bulk::{Action, KeptProgress, OperationId, RedoMode, RetryMode, UpdateTarget};
 use crate::jobs::change::Position;
 use crate::jobs::checkpoints::CheckpointWrite;
 use crate::jobs::checkpoints::failures::{FailureWrite, invalid_redo_error};
@@ -18,9 +18,7 @@ use crate::jobs::groups::{ExceptionChange, GroupRuleChange, LIST_GROUPS_MAX};
 use crate::jobs::intake::{Extension, Intake, ProgressReport};
 use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::correction::Correction;
-#[cfg(feature = "server")]
-use crate::jobs::job::signals::SendOptions;
-use crate::jobs::job::signals::{WaitRequest, invalid_signal_error, signal_name_error};
+use crate::jobs::job::signals::{SendOptions, SendRequest, WaitRequest, signal_name_error};
 use crate::jobs::job::{Body, ERROR_BYTES_MAX, NewJob, WORKER_SLOTS_MAX};
 use crate::jobs::lease::Process;
 use crate::jobs::limits::LimitsChange;
@@ -92,7 +90,7 @@ pub const LIST_LOG_MAX: u32 = 1000;
 pub const RELEASE_JOBS_MAX: usize = WORKER_SLOTS_MAX as usize;
 
 /// Declares [`Request`]. The body of a `derived` request is a map of its fields, which may have
-/// serde attributes, and the name after `=` is its frame kind. `wire/bodies.rs` encodes the bodies
+/// serde attributes, and the name after `=` is its frame kind. `wire/bodies/` encodes the bodies
 /// of `custom` requests.
 macro_rules! requests {
     (
@@ -164,11 +162,9 @@ requests! {
         /// Submits all jobs or none: `Reply::SubmittedBatch`. An error identifies the first
         /// rejected job (`Refusal::item`). Leader only.
         SubmitAtomic(Vec<NewJob>),
-        /// Registers an incarnation of a worker: `Reply::Registered`. Leader only.
-        RegisterWorker(Registration),
-        /// Like [`Request::RegisterWorker`], for a worker that obeys long leases:
-        /// `Reply::ProcessRegistered`.
-        RegisterProcess(Registration, Process),
+        /// Registers an incarnation of a worker: `Reply::Registered`, or for a process that obeys
+        /// long leases `Reply::ProcessRegistered`. Leader only.
+        RegisterWorker(Registration, Option<Process>),
         /// Renews a worker's lease, once a second: `Reply::HeartbeatAck`. Leader only.
         Heartbeat {
             worker: WorkerId,
@@ -182,18 +178,18 @@ requests! {
         /// Reports an attempt's result: `Reply::Updated` with one item. Leader only.
         UpdateJobStatus(StatusUpdate),
         /// Reports several results: `Reply::Updated`. Leader only.
-        BatchUpdateJobStatus(Vec<StatusUpdate>),
-        /// Like [`Request::BatchUpdateJobStatus`], but at least one attempt has usage, or says
-        /// what happens next. See [`Request::reporting`].
-        ReportAttempts(Vec<AttemptReport>),
+        BatchUpdateJobStatus(Vec<AttemptReport>),
         /// Leaves a note on a running attempt: `Reply::ProgressNoted`. Leader only.
         NoteAttempt(AttemptNote),
         /// Saves or claims a running attempt's checkpoint: `Reply::Checkpoints`. Leader only.
         WriteCheckpoint(Box<CheckpointWrite>),
         /// Saves or forgets a step's failure: `Reply::Checkpoints`. Leader only.
         WriteFailure(Box<FailureWrite>),
-        /// Asks for the outcome of a running attempt's wait: `Reply::WaitState`. Leader only.
-        WaitForSignal(Box<WaitRequest>),
+        /// Asks for the outcome of a running attempt's wait: `Reply::WaitState`. Leader only. The
+        /// wait ends with its signal, or when the given child has finished.
+        Wait(Box<WaitRequest>, Option<JobId>),
+        /// Sends a signal to a job: `Reply::SignalSent`. Leader only.
+        SendSignal(Box<SendRequest>),
         /// Runs children, or asks for their outcome: `Reply::Calls`. Leader only.
         Call(Box<CallRequest>),
         /// Reads the switch for owners: `Reply::Owners`. Linearizable on any node.
@@ -469,26 +465,15 @@ requests! {
         } = READ_CHECKPOINTS,
         /// Reads the jobs that are connected to a job: `Reply::Workflow`. Linearizable on any node.
         GetWorkflow { id: JobId } = GET_WORKFLOW,
-        /// Changes the options of pending jobs: `Reply::Retried`. Leader only.
+        /// Changes the options of jobs: `Reply::Retried`. Leader only.
         UpdateJobs {
             /// At most [`BATCH_JOBS_MAX`], because each job's options are copied and validated.
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
             options: Box<Correction>,
-            /// Change failed and cancelled jobs instead, which the caller is about to retry.
-            #[serde(default)]
-            for_retry: bool,
+            #[serde(default, rename = "for_retry")]
+            target: UpdateTarget,
         } = UPDATE_JOBS,
-        /// Sends a signal to a job: `Reply::SignalSent`. Leader only.
-        SendSignal {
-            id: JobId,
-            name: String,
-            #[serde(default)]
-            value: Bytes,
-            /// The value is JSON, and not text.
-            #[serde(default)]
-            json: bool,
-        } = SEND_SIGNAL,
         /// Sets whether new commands get an owner: `Reply::KeysChanged`. Leader only.
         SetOwners { enabled: bool } = SET_OWNERS,
         /// Gives one group its own limit or rate: `Reply::QueueChanged`. Leader only.
@@ -497,28 +482,6 @@ requests! {
             group: GroupName,
             change: ExceptionChange,
         } = CHANGE_GROUP_EXCEPTION,
-        /// Like [`Request::SendSignal`], for one of many values. This request and the next two have
-        /// their own frame kinds, because an older node would ignore a new key.
-        SendKeyedSignal {
-            id: JobId,
-            name: String,
-            #[serde(default)]
-            value: Bytes,
-            #[serde(default)]
-            json: bool,
-            key: String,
-        } = SEND_KEYED_SIGNAL,
-        /// Like [`Request::SendSignal`], but corrects the value that failed the job.
-        ReplaceSignal {
-            id: JobId,
-            name: String,
-            #[serde(default)]
-            value: Bytes,
-            #[serde(default)]
-            json: bool,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            key: Option<String>,
-        } = REPLACE_SIGNAL,
         /// Says why a script is about to be killed at a wait: `Reply::ProgressNoted`. Leader only.
         NoteWaitError { job: JobId, fence: Fence, error: String } = NOTE_WAIT_ERROR,
         /// Lets the next retry of failed or cancelled jobs run the matching steps, waits and calls
@@ -528,9 +491,8 @@ requests! {
             #[serde(deserialize_with = "list")]
             ids: Vec<JobId>,
             name: String,
-            /// Return the results, but change nothing.
-            #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-            dry_run: bool,
+            #[serde(default, rename = "dry_run", skip_serializing_if = "RedoMode::is_apply")]
+            mode: RedoMode,
         } = REDO_JOBS,
         /// Reads the results of a running attempt's calls, starting at the call `name` and its
         /// result `from`: `Reply::Calls`. Linearizable on any node.
@@ -544,30 +506,6 @@ requests! {
         /// Checks declarations: `Reply::Declarations`, linearizable on any node. Or records them:
         /// `Reply::QueueChanged`, leader only.
         Declare { queue: QueueName, mode: DeclareMode, declared: Box<Declarations> } = DECLARE,
-        /// Like [`Request::SendSignal`], but only this wait may receive the value.
-        AnswerWait {
-            id: JobId,
-            name: String,
-            #[serde(default)]
-            value: Bytes,
-            #[serde(default)]
-            json: bool,
-            #[serde(skip_serializing_if = "Option::is_none")]
-            key: Option<String>,
-            wait: String,
-        } = ANSWER_WAIT,
-        /// Like [`Request::WaitForSignal`], but the wait ends when the child has finished.
-        WaitForChild {
-            job: JobId,
-            fence: Fence,
-            name: String,
-            timeout_ms: u64,
-            #[serde(default)]
-            stop: bool,
-            #[serde(default)]
-            call: u64,
-            child: JobId,
-        } = WAIT_FOR_CHILD,
     }
 }
 
@@ -576,51 +514,16 @@ fn default_list_log_limit() -> u32 {
 }
 
 impl Request {
-    /// Builds the oldest request that can send a value with these options. `json` says that the
-    /// value is JSON, and not text.
+    /// Builds the request that sends a signal, if the signal is valid.
     #[cfg(feature = "server")]
-    pub(crate) fn sending_signal(
-        id: JobId,
-        name: String,
-        value: Bytes,
-        json: bool,
-        SendOptions { key, replace, wait }: SendOptions,
-    ) -> Result<Self, String> {
-        if let Some(fault) = invalid_signal_error(&name, key.as_deref(), value.len()) {
-            return Err(fault);
-        }
-        if let Some(fault) = wait.as_deref().and_then(signal_name_error) {
-            return Err(fault);
-        }
-        Ok(match (key, wait) {
-            (key, _) if replace => Self::ReplaceSignal { id, name, value, json, key },
-            (key, Some(wait)) => Self::AnswerWait { id, name, value, json, key, wait },
-            (Some(key), None) => Self::SendKeyedSignal { id, name, value, json, key },
-            (None, None) => Self::SendSignal { id, name, value, json },
-        })
-    }
-
-    /// Builds the request that makes a wait, or with `child` a wait for that job.
-    #[cfg(any(feature = "json", feature = "server"))]
-    pub(crate) fn waiting(wait: WaitRequest, child: Option<JobId>) -> Self {
-        let Some(child) = child else { return Self::WaitForSignal(Box::new(wait)) };
-        let WaitRequest { job, fence, name, timeout_ms, stop, call, sleep: _, signal: _ } = wait;
-        Self::WaitForChild { job, fence, name: name.to_string(), timeout_ms, stop, call, child }
+    pub(crate) fn sending_signal(send: SendRequest) -> Result<Self, String> {
+        send.validation_error().map_or(Ok(Self::SendSignal(Box::new(send))), Err)
     }
 
     /// Builds the request for a plain retry.
     #[must_use]
     pub fn retrying(ids: Vec<JobId>) -> Self {
         Self::RetryJobs { ids, mode: RetryMode::default() }
-    }
-
-    /// Builds the request for these reports.
-    #[must_use]
-    pub fn reporting(reports: Vec<AttemptReport>) -> Self {
-        match reports.iter().all(AttemptReport::is_status_only) {
-            true => Self::BatchUpdateJobStatus(reports.into_iter().map(|it| it.update).collect()),
-            false => Self::ReportAttempts(reports),
-        }
     }
 
     /// Builds the request for a job without its record.
@@ -648,8 +551,7 @@ impl Request {
         let bytes = |update: &StatusUpdate| update.verdict.output.len();
         match self.plain() {
             Self::UpdateJobStatus(update) => bytes(update),
-            Self::BatchUpdateJobStatus(updates) => updates.iter().map(bytes).sum(),
-            Self::ReportAttempts(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
+            Self::BatchUpdateJobStatus(reports) => reports.iter().map(|it| bytes(&it.update)).sum(),
             Self::WriteCheckpoint(write) => write.value.len(),
             Self::WriteFailure(write) => write.value.len(),
             Self::Call(call) => call.jobs.iter().map(|job| job.body.len()).sum(),
@@ -686,10 +588,12 @@ impl Request {
             Self::RunNow { .. } => const { &define_call((k::RUN_NOW, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "skip the delay of") },
             // A repeat would be rejected if the update has let the job start.
             Self::UpdateJobs { .. } => const { &define_call((k::UPDATE_JOBS, k::RETRIED), Leader, Controls, Submit, IS_WRITE | STARTS_WORK | NOT_IDEMPOTENT | RECORDS_CALLER, "update") },
-            Self::SendKeyedSignal { .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to") },
-            Self::AnswerWait { .. } => const { &define_call((k::ANSWER_WAIT, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "answer a wait of") },
-            Self::ReplaceSignal { .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of") },
-            Self::SendSignal { .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to") },
+            Self::SendSignal(send) => match send.options {
+                SendOptions { replace: true, .. } => const { &define_call((k::REPLACE_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "replace a signal of") },
+                SendOptions { wait: Some(_), .. } => const { &define_call((k::ANSWER_WAIT, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "answer a wait of") },
+                SendOptions { key: Some(_), .. } => const { &define_call((k::SEND_KEYED_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal with a key to") },
+                SendOptions { key: None, .. } => const { &define_call((k::SEND_SIGNAL, k::SIGNAL_SENT), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "send a signal to") },
+            },
             Self::PurgeJobs { .. } => const { &define_call((k::PURGE_JOBS, k::PURGED), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "purge") },
             Self::StageJobs { action: Action::Purge, .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Admin, IS_WRITE | RECORDS_CALLER, "prepare to purge") },
             Self::StageJobs { .. } => const { &define_call((k::STAGE_JOBS, k::BULK_STATE), Leader, Controls, Submit, IS_WRITE | RECORDS_CALLER, "prepare to change") },
@@ -735,20 +639,19 @@ impl Request {
             Self::ReadAt { read, .. } => read.call(),
             Self::By { request, .. } => request.call(),
             // Workers.
-            Self::RegisterWorker(_) | Self::RegisterProcess(..) => const { &define_call((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, IS_WRITE | STARTS_WORK, "register worker") },
+            Self::RegisterWorker(..) => const { &define_call((k::REGISTER_WORKER, k::REGISTERED), Leader, Reports, Work, IS_WRITE | STARTS_WORK, "register worker") },
             Self::Heartbeat { .. } => const { &define_call((k::HEARTBEAT, k::HEARTBEAT_ACK), Leader, Reports, Work, 0, "send a heartbeat for") },
             Self::Reserve { .. } => const { &define_call((k::RESERVE, k::RESERVED), Anybody, Reads, Work, STARTS_WORK, "reserve jobs for") },
             Self::UpdateJobStatus(_) => const { &define_call((k::UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
             Self::BatchUpdateJobStatus(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
-            Self::ReportAttempts(_) => const { &define_call((k::BATCH_UPDATE_JOB_STATUS, k::UPDATED), Leader, Reports, Work, IS_WRITE, "report the result of") },
             Self::NoteAttempt(_) => const { &define_call((k::NOTE_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "leave a note on") },
             Self::WriteCheckpoint(_) => const { &define_call((k::WRITE_CHECKPOINT, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "write a checkpoint of") },
             Self::WriteFailure(_) => const { &define_call((k::WRITE_FAILURE, k::CHECKPOINTS), Leader, Reports, Work, IS_WRITE, "save a failure of") },
             Self::NoteWaitError { .. } => const { &define_call((k::NOTE_WAIT_ERROR, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "explain a failed wait of") },
-            Self::WaitForSignal(wait) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
-            Self::WaitForSignal(_) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
+            Self::Wait(wait, None) if wait.signal.is_some() => const { &define_call((k::WAIT_FOR_NEXT_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
+            Self::Wait(_, None) => const { &define_call((k::WAIT_FOR_SIGNAL, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "start a wait of") },
             Self::Call(_) => const { &define_call((k::CALL, k::CALLS), Leader, Reports, Work, IS_WRITE, "call the children of") },
-            Self::WaitForChild { .. } => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of") },
+            Self::Wait(_, Some(_)) => const { &define_call((k::WAIT_FOR_CHILD, k::WAIT_STATE), Leader, Reports, Work, IS_WRITE, "wait for a child of") },
             Self::ReportProgress(_) => const { &define_call((k::REPORT_PROGRESS, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "report the progress of") },
             Self::ExtendAttempt(_) => const { &define_call((k::EXTEND_ATTEMPT, k::PROGRESS_NOTED), Leader, Reports, Work, IS_WRITE, "extend the timeout of") },
             Self::ReleaseJobs(_) => const { &define_call((k::RELEASE_JOBS, k::RELEASED), Leader, Reports, Work, IS_WRITE, "release the jobs of") },
@@ -824,23 +727,6 @@ impl Request {
                 reject_if_invalid(name, wanted.as_deref().and_then(invalid_name_error))?;
             }
             Self::ReadCalls { name: call, .. } => reject_if_invalid(name, signal_name_error(call))?,
-            Self::SendSignal { name: signal, value, .. } => {
-                reject_if_invalid(name, invalid_signal_error(signal, None, value.len()))?;
-            }
-            Self::SendKeyedSignal { name: signal, value, key, .. } => {
-                reject_if_invalid(name, invalid_signal_error(signal, Some(key), value.len()))?;
-            }
-            Self::WaitForChild { job, fence, name: wait, timeout_ms, .. } => {
-                let wait = WaitRequest::new((*job, *fence), wait, *timeout_ms, 0);
-                reject_if_invalid(name, wait.validation_error())?;
-            }
-            Self::AnswerWait { name: signal, value, key, wait, .. } => {
-                reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
-                reject_if_invalid(name, signal_name_error(wait))?;
-            }
-            Self::ReplaceSignal { name: signal, value, key, .. } => {
-                reject_if_invalid(name, invalid_signal_error(signal, key.as_deref(), value.len()))?;
-            }
             Self::NoteWaitError { error, .. } => *error = truncate(error, ERROR_BYTES_MAX).into(),
             Self::ChangeGroupException { change, .. } => {
                 reject_if_invalid(name, change.validation_error())?;
@@ -871,19 +757,18 @@ impl Request {
             | Self::ReadFullOutput { .. }
             | Self::SetOwners { .. }
             | Self::ChangeCron { .. } => {}
-            // `wire/bodies.rs` limits the `custom` requests.
+            // `wire/bodies/` limits the `custom` requests.
             Self::Ping
             | Self::SubmitJob(_)
             | Self::SubmitBatch(_)
             | Self::SubmitAtomic(_)
-            | Self::RegisterWorker(_)
-            | Self::RegisterProcess(..)
+            | Self::RegisterWorker(..)
             | Self::Heartbeat { .. }
             | Self::UpdateJobStatus(_)
             | Self::BatchUpdateJobStatus(_)
-            | Self::ReportAttempts(_)
             | Self::NoteAttempt(_)
-            | Self::WaitForSignal(_)
+            | Self::Wait(..)
+            | Self::SendSignal(_)
             | Self::Call(_)
             | Self::GetOwners
             | Self::WriteCheckpoint(_)
@@ -970,11 +855,10 @@ impl Request {
         let attempt = match self {
             Self::ReportProgress(ProgressReport { job, fence, .. })
             | Self::NoteWaitError { job, fence, .. }
-            | Self::WaitForChild { job, fence, .. }
             | Self::NoteAttempt(AttemptNote { job, fence, .. }) => (*job, *fence),
             Self::WriteCheckpoint(write) => (write.job, write.fence),
             Self::WriteFailure(write) => (write.job, write.fence),
-            Self::WaitForSignal(wait) => (wait.job, wait.fence),
+            Self::Wait(wait, _) => (wait.job, wait.fence),
             Self::Call(call) => {
                 call.is_job_token = true;
                 (call.job, call.fence)
@@ -1001,11 +885,7 @@ impl Request {
 
     /// Returns the registration, if this request registers a worker.
     pub(crate) fn registration(&self) -> Option<&Registration> {
-        if let Self::RegisterWorker(new) | Self::RegisterProcess(new, _) = self {
-            Some(new)
-        } else {
-            None
-        }
+        if let Self::RegisterWorker(new, _) = self { Some(new) } else { None }
     }
 
     /// Returns whether this reads the node's applied state without consulting the leader.
@@ -1053,12 +933,7 @@ impl Request {
             | Self::ReadCheckpoints { id, .. }
             | Self::ReadFullOutput { id, .. }
             | Self::CloseBatch { id }
-            | Self::SendSignal { id, .. }
-            | Self::SendKeyedSignal { id, .. }
-            | Self::ReplaceSignal { id, .. }
-            | Self::AnswerWait { id, .. }
             | Self::NoteWaitError { job: id, .. }
-            | Self::WaitForChild { job: id, .. }
             | Self::ReadCalls { job: id, .. }
             | Self::ReadOutput(ReadOutput { id, .. })
             | Self::ReadAsAttempt { job: id, .. }
@@ -1077,18 +952,15 @@ impl Request {
             Self::NoteAttempt(note) => vec![note.job],
             Self::WriteCheckpoint(write) => vec![write.job],
             Self::WriteFailure(write) => vec![write.job],
-            Self::WaitForSignal(wait) => vec![wait.job],
+            Self::Wait(wait, _) => vec![wait.job],
             Self::Call(call) => vec![call.job],
-            Self::ReportAttempts(reports) => reports.iter().map(|it| it.update.job).collect(),
+            Self::BatchUpdateJobStatus(reports) => reports.iter().map(|it| it.update.job).collect(),
             Self::ReportProgress(report) => vec![report.job],
-            Self::BatchUpdateJobStatus(updates) => {
-                updates.iter().map(|update| update.job).collect()
-            }
+            Self::SendSignal(send) => vec![send.id],
             Self::ListLeases { job, .. } => job.iter().copied().collect(),
             Self::ReleaseJobs(release) => release.jobs.iter().map(|(id, _)| *id).collect(),
             Self::Ping
-            | Self::RegisterWorker(_)
-            | Self::RegisterProcess(..)
+            | Self::RegisterWorker(..)
             | Self::ForgetWorker { .. }
             | Self::Heartbeat { .. }
             | Self::Reserve { .. }

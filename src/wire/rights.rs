@@ -7,10 +7,10 @@ use bytes::BytesMut;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::{By, Pass, Right, Role, TOKEN_NAME_BYTES_MAX, TokenId};
-use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::{Body, NewJob, Serves};
 use crate::jobs::options::Options;
+use crate::jobs::options::hidden_values::hide_values_from;
 use crate::types::{JobId, QueueName};
 use crate::wire::error::WireError;
 use crate::wire::message::{Code, Filter, Refusal, Reply, Request};
@@ -90,7 +90,7 @@ pub fn check(pass: &Pass, request: &Request) -> Result<(), Refusal> {
                     .map_err(|refusal| Refusal { item: Some(at), ..refusal })
             })
         }
-        Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => match &new.serves {
+        Request::RegisterWorker(new, _) => match &new.serves {
             Serves::Commands if pass.commands && !pass.is_bound() => Ok(()),
             Serves::Commands => Err(permission_denied(commands_denied_message(pass))),
             Serves::Payloads(queues) => {

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::job::owners::AccountFault;
 use crate::jobs::job::{Body, Verdict};
+use crate::jobs::options::Setup;
 use crate::jobs::resources::{MEMORY, Resource, Usage};
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::worker::clock::Moment;
@@ -351,8 +351,8 @@ fn checked_length(length: u32) -> io::Result<usize> {
 mod tests {
     use super::*;
     use crate::collections::CollectExt;
-    use crate::jobs::command_setup::ENV_COUNT_MAX;
     use crate::jobs::job::attempt::JobDetails;
+    use crate::jobs::options::ENV_COUNT_MAX;
     use crate::mutations::for_each_mutation;
 
     fn start(words: &[&str]) -> Order {

@@ -222,7 +222,7 @@ fn files_have_no_import_cycles() {
     let files: BTreeSet<&Path> = sources.iter().map(|it| it.path.as_path()).collect();
     let mut imports: BTreeMap<&Path, BTreeSet<PathBuf>> =
         sources.iter().map(|it| (it.path.as_path(), imported_files(it, &files))).collect();
-    assert!(imports[Path::new("wire/bodies.rs")].contains(Path::new("wire/request.rs")));
+    assert!(imports[Path::new("wire/bodies/mod.rs")].contains(Path::new("wire/request.rs")));
     // Remove files that import no remaining file, or that no remaining file imports.
     loop {
         let before = imports.clone();

@@ -19,6 +19,7 @@ mod architecture;
 mod cli_parsing;
 mod client_core;
 mod corpus;
+mod encodings;
 mod linear;
 mod manual;
 mod memory;

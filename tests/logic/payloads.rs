@@ -214,7 +214,7 @@ fn large_output_is_read_from_the_log_and_then_from_a_snapshot() {
     let serves = Serves::Payloads(vec![QueueName::new("work").unwrap()]);
     let (tags, gave_up) = (Tags::default(), None);
     let new = Registration { worker: worker.clone(), incarnation, slots: 9, serves, tags, gave_up };
-    node.ask(Request::RegisterWorker(new));
+    node.ask(Request::RegisterWorker(new, None));
     node.ask(Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() });
     let output = |number: u8| Bytes::from(vec![number; 1 << 20]);
     let report = |node: &mut Node, number: u8, keep_output| {
@@ -337,14 +337,17 @@ fn worker_is_given_payloads_from_the_disk() {
     let mut node = filled(1 << 40);
     let worker = WorkerId::new("w").unwrap();
     let incarnation = Incarnation(1);
-    let registered = node.ask(Request::RegisterWorker(Registration {
-        worker: worker.clone(),
-        incarnation,
-        slots: 3,
-        serves: Serves::Payloads([QueueName::new("work").unwrap()].into()),
-        tags: Tags::default(),
-        gave_up: None,
-    }));
+    let registered = node.ask(Request::RegisterWorker(
+        Registration {
+            worker: worker.clone(),
+            incarnation,
+            slots: 3,
+            serves: Serves::Payloads([QueueName::new("work").unwrap()].into()),
+            tags: Tags::default(),
+            gave_up: None,
+        },
+        None,
+    ));
     assert!(matches!(registered, Reply::Registered), "{registered:?}");
     node.turns(Vec::new());
     let request = Request::Reserve { worker, incarnation, after: Fence(0), max: 9, wait_ms: 1000 };

@@ -184,7 +184,7 @@ impl LateWorker {
             gave_up: None,
             tags: Tags::default(),
         };
-        if self.call(Request::RegisterWorker(registration)).await.is_ok() {
+        if self.call(Request::RegisterWorker(registration, None)).await.is_ok() {
             self.incarnation = incarnation;
             self.held.clear();
         } else {

@@ -202,15 +202,18 @@ fn job_commands() -> Vec<(&'static str, Command)> {
         ("SubmitJob", Command::SubmitJob(both())),
         ("SubmitJob-options", Command::SubmitJob(jobs_with_options())),
         ("SubmitJob-none", Command::SubmitJob(Vec::new())),
-        ("SubmitAtomic", Command::SubmitAtomic([both(), jobs_with_options()].concat())),
+        ("SubmitAtomic", Command::SubmitAtomic([both(), jobs_with_options()].concat(), None)),
         ("AssignJob", Command::AssignJob(vec![pair(1, "node-1", 81), pair(2, "w", u64::MAX >> 1)])),
         ("UpdateJobStatus", Command::UpdateJobStatus(report(1, completed()))),
         (
             "BatchUpdateJobStatus",
-            Command::BatchUpdateJobStatus(vec![report(1, completed()), report(2, failed())]),
+            Command::BatchUpdateJobStatus(vec![
+                report(1, completed()).into(),
+                report(2, failed()).into(),
+            ]),
         ),
         ("CancelJob", Command::CancelJob(vec![id(1), id(2)])),
-        ("RetryJob", Command::RetryJob(vec![id(3), id(1)])),
+        ("RetryJob", Command::retrying(vec![id(3), id(1)])),
         ("PurgeJob", Command::PurgeJob(vec![id(2)])),
         ("ReportProgress", Command::ReportProgress(said)),
         ("CloseBatch", Command::CloseBatch(id(3))),
@@ -243,10 +246,10 @@ fn worker_and_queue_commands() -> Vec<(&'static str, Command)> {
     };
     let intake = |intake| Command::ChangeWorker(worker("mailer-7"), intake);
     vec![
-        ("RegisterWorker", Command::RegisterWorker(registration(Serves::Commands, None))),
+        ("RegisterWorker", Command::RegisterWorker(registration(Serves::Commands, None), None)),
         (
             "RegisterWorker-payloads",
-            Command::RegisterWorker(registration(payloads, Some(Incarnation(6)))),
+            Command::RegisterWorker(registration(payloads, Some(Incarnation(6))), None),
         ),
         ("ReleaseJob", Command::ReleaseJob(release(vec![(id(1), Fence(53_249))], false))),
         ("ReleaseJob-leaving", Command::ReleaseJob(release(Vec::new(), true))),

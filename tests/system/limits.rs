@@ -7,12 +7,11 @@ use bytes::Bytes;
 use raftq::Lease;
 use raftq::client::job::new_id;
 use raftq::jobs::command::{Registration, StatusUpdate};
-use raftq::jobs::command_setup::Setup;
 use raftq::jobs::cron::{Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::dependencies::JobIds;
 use raftq::jobs::intake::ProgressReport;
 use raftq::jobs::job::{Body, NewJob, Serves, Verdict};
-use raftq::jobs::options::{Options, Tags};
+use raftq::jobs::options::{Options, Setup, Tags};
 use raftq::jobs::queue_rules::{QueueChange, Rate};
 use raftq::types::{CronName, Fence, Incarnation, JobId, QueueName, Tag, UniqueKey, WorkerId};
 use raftq::wire::message::{Code, Filter, Reply, Request};
@@ -153,7 +152,7 @@ fn register(slots: usize, queues: usize, tags: usize) -> Forms {
         tags: Tags::new(names(tags).iter().map(|tag| Tag::new(tag).unwrap())),
     };
     let object = json!({"slots": slots, "queues": names(queues), "tags": names(tags)});
-    Forms::default().frame(Request::RegisterWorker(registration)).http(
+    Forms::default().frame(Request::RegisterWorker(registration, None)).http(
         "POST",
         &format!("workers/w{}:register", new_id()),
         object,
@@ -388,7 +387,7 @@ fn check_attempts(cluster: &Cluster) -> Vec<String> {
         ("reports", 128, &|n| {
             let mut reports = attempts_json(n);
             reports.iter_mut().for_each(|report| report["output"] = json!(x(16_384)));
-            frame(Request::BatchUpdateJobStatus((0..n).map(|_| update(0)).collect())).http(
+            frame(Request::BatchUpdateJobStatus((0..n).map(|_| update(0).into()).collect())).http(
                 "POST",
                 "workers/w:report",
                 json!({"jobs": reports}),

@@ -104,7 +104,7 @@ impl Fixture {
         slots: u32,
         jobs: impl IntoIterator<Item = u64>,
     ) {
-        self.apply(Command::RegisterWorker(worker_registration(number, 1, slots)));
+        self.apply(Command::RegisterWorker(worker_registration(number, 1, slots), None));
         let pair =
             |job| Pair { job: job_id(job), worker: worker_id(number), incarnation: Incarnation(1) };
         let pairs: Vec<Pair> = jobs.into_iter().map(pair).collect();

@@ -1,6 +1,6 @@
 //! The most expensive known log entry of each command.
 
-use crate::jobs::bulk::{Action, OperationId, Stage};
+use crate::jobs::bulk::{Action, OperationId, Stage, UpdateTarget};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
 use crate::jobs::cron::{CRONS_MAX, Missed, MissedChoice, NewCron, Placing};
@@ -383,7 +383,8 @@ fn report_results_cost(jobs: u64) -> Cost {
     let (mut fixture, count) = fixture_with_limited_queues(jobs);
     fixture.register_and_assign(1, WORKER_SLOTS_MAX, jobs..jobs + count);
     let mut node = Node::new(fixture);
-    let updates = (jobs..jobs + count).map(|number| completion_report(&node, number)).collect();
+    let updates =
+        (jobs..jobs + count).map(|number| completion_report(&node, number).into()).collect();
     node.measure_worst_turn(|node| {
         let Reply::Updated(results) = node.request(Request::BatchUpdateJobStatus(updates)) else {
             panic!()
@@ -425,7 +426,7 @@ fn fixture_with_busy_workers(jobs: u64, workers: u64) -> Fixture {
 
 fn worker_restart_cost(jobs: u64) -> Cost {
     let mut node = Node::new(fixture_with_busy_workers(jobs, 1));
-    let request = Request::RegisterWorker(worker_registration(0, 2, WORKER_SLOTS_MAX));
+    let request = Request::RegisterWorker(worker_registration(0, 2, WORKER_SLOTS_MAX), None);
     node.measure_worst_turn(|node| {
         assert_eq!(node.request(request), Reply::Registered);
         assert_eq!(node.machine().job(job_id(0)).unwrap().attempt, 2);
@@ -440,7 +441,7 @@ fn register_tagged_worker_cost(jobs: u64) -> Cost {
     let mut new = worker_registration(1, 1, 4);
     new.tags = single_tag("gpu");
     node.measure_worst_turn(|node| {
-        assert_eq!(node.request(Request::RegisterWorker(new)), Reply::Registered);
+        assert_eq!(node.request(Request::RegisterWorker(new, None)), Reply::Registered);
         node.send_heartbeat(1);
         assert_eq!(node.machine().counts().running, 4);
     })
@@ -552,7 +553,7 @@ fn retry_chain_cost(jobs: u64) -> Cost {
         fixture.apply(Command::Tick);
     }
     let half = (jobs / 2).min(WAIT_JOBS_MAX as u64);
-    fixture.apply(Command::RetryJob(job_ids(half..jobs)));
+    fixture.apply(Command::retrying(job_ids(half..jobs)));
     let mut node = Node::new(fixture);
     node.measure_worst_turn(|node| drop(node.request(Request::retrying(job_ids(0..half)))))
 }
@@ -823,7 +824,7 @@ fn delay_groups_cost(jobs: u64) -> Cost {
     };
     let reports = (0..BATCH_JOBS_MAX as u64).map(hold).collect();
     node.measure_worst_turn(|node| {
-        node.request(Request::ReportAttempts(reports));
+        node.request(Request::BatchUpdateJobStatus(reports));
         assert_eq!(node.machine().counts().held, BATCH_JOBS_MAX as u64);
     })
 }
@@ -844,7 +845,11 @@ fn update_jobs_cost(jobs: u64) -> Cost {
     fixture.submit((0..jobs).map(|at| job_in_group(at, at, Options::default())));
     let options = Box::new(Correction { priority: Some(9), ..Correction::default() });
     Node::new(fixture).measure_worst_turn(|node| {
-        node.request(Request::UpdateJobs { ids: job_ids(0..count), options, for_retry: false });
+        node.request(Request::UpdateJobs {
+            ids: job_ids(0..count),
+            options,
+            target: UpdateTarget::Pending,
+        });
         assert_eq!(node.machine().job(job_id(0)).map(|job| job.options().priority), Some(9));
     })
 }

@@ -1,15 +1,13 @@
 //! The rows for owners, array limits, exceptions and durable waits.
 
-use bytes::Bytes;
-
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::command::{Command, Pair};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::groups::ExceptionChange;
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
-use crate::jobs::job::signals::WaitRequest;
-use crate::jobs::options::Options;
+use crate::jobs::job::signals::{SendRequest, WaitRequest};
+use crate::jobs::options::{Options, Setup};
 use crate::types::{Incarnation, Level, QueueName};
 use crate::wire::message::{Reply, Request};
 use crate::wire::request::ATOMIC_JOBS_MAX;
@@ -58,7 +56,7 @@ fn suspend_first_element(node: &mut Node) {
         call: 1,
         signal: None,
     };
-    node.request(Request::WaitForSignal(Box::new(wait)));
+    node.request(Request::Wait(Box::new(wait), None));
     assert!(node.machine().job(job).unwrap().is_suspended());
 }
 
@@ -70,12 +68,7 @@ pub(super) fn send_signal_cost(jobs: u64) -> Cost {
     let (mut node, id) = (node_with_array(jobs), element_id(job_id(0), 0));
     suspend_first_element(&mut node);
     node.measure_worst_turn(|node| {
-        node.request(Request::SendSignal {
-            id,
-            name: "go".into(),
-            value: Bytes::new(),
-            json: false,
-        });
+        node.request(Request::SendSignal(Box::new(SendRequest::text(id, "go", ""))));
         assert_eq!(node.machine().job(id).unwrap().held_ms(), None);
     })
 }
@@ -102,7 +95,11 @@ pub(super) fn change_array_limit_cost(jobs: u64) -> Cost {
         for (limit, held) in [(0, 1), (1, jobs)] {
             let options =
                 Box::new(Correction { array_limit: Some(limit), ..Correction::default() });
-            node.request(Request::UpdateJobs { ids: job_ids([0]), options, for_retry: false });
+            node.request(Request::UpdateJobs {
+                ids: job_ids([0]),
+                options,
+                target: UpdateTarget::Pending,
+            });
             node.advance_ticks(20);
             assert_eq!(node.machine().counts().held, held);
         }

@@ -115,14 +115,17 @@ fn submit_copies(cluster: &mut Cluster, job: &Job, together: u32) -> u32 {
 fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slots: u32) -> u32 {
     let count = submit_copies(cluster, job, 64);
     let (worker, incarnation) = (WorkerId::new("worker").expect("a valid name"), Incarnation(1));
-    cluster.send_to_leader(&[Request::RegisterWorker(Registration {
-        worker: worker.clone(),
-        incarnation,
-        slots,
-        serves,
-        tags: Tags::default(),
-        gave_up: None,
-    })]);
+    cluster.send_to_leader(&[Request::RegisterWorker(
+        Registration {
+            worker: worker.clone(),
+            incarnation,
+            slots,
+            serves,
+            tags: Tags::default(),
+            gave_up: None,
+        },
+        None,
+    )]);
     let (mut requests, mut after) = (Vec::new(), Fence(0));
     loop {
         let worker = worker.clone();
@@ -132,7 +135,9 @@ fn submit_and_complete_all(cluster: &mut Cluster, job: &Job, serves: Serves, slo
             cluster.send_to_leader(&requests).into_iter().find_map(assigned).unwrap_or_default();
         let Some(last) = jobs.last() else { return count };
         after = last.fence;
-        requests = vec![Request::BatchUpdateJobStatus(jobs.iter().map(success_report).collect())];
+        requests = vec![Request::BatchUpdateJobStatus(
+            jobs.iter().map(|it| success_report(it).into()).collect(),
+        )];
     }
 }
 

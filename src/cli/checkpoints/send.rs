@@ -19,7 +19,7 @@ use crate::cli::support::session::Session;
 use crate::format::job_references::Named;
 use crate::format::shapes::signals::SignalReceiptShape;
 use crate::jobs::job::Status;
-use crate::jobs::job::signals::{SIGNAL_BYTES_MAX, SendOptions, SignalReceipt};
+use crate::jobs::job::signals::{SIGNAL_BYTES_MAX, SendOptions, SendRequest, SignalReceipt};
 use crate::text;
 use crate::types::JobId;
 use crate::wire::message::{Reply, Request};
@@ -87,8 +87,11 @@ pub(in crate::cli) fn run(args: &SendArgs, session: &Session, out: &mut Out) -> 
     }
     let options = SendOptions { key: args.key.clone(), replace: args.replace, wait: None };
     let json_hint = invalid_json_hint(&value, args.file.as_deref());
-    let request = Request::sending_signal(id, args.name.clone(), value, false, options)
-        .map_err(Failure::usage)?;
+    let request = Request::sending_signal(SendRequest {
+        options,
+        ..SendRequest::text(id, &args.name, value)
+    })
+    .map_err(Failure::usage)?;
     let result = session.retry_on_outage_if_inside_job(request, |request| session.call(request));
     let reply = session.told(result, Effect::Writes).map_err(|mut failure| {
         failure.hints.extend(json_hint.filter(|_| failure.exit == Exit::Usage));

@@ -120,7 +120,7 @@ fn wait_or_suspend(
     attempt.check_outside_step(name)?;
     let plain = WaitRequest::new((job, fence), name, timeout_ms, fastrand::u64(1..));
     let wait = WaitRequest { sleep, stop: true, signal: signal.map(Into::into), ..plain };
-    let request = Request::waiting(wait, None);
+    let request = Request::Wait(Box::new(wait), None);
     outlive_script_at_sigterm()?;
     let result = session.retry_until_outcome_known(|| session.call(request.clone()));
     let reply = attempt.reply_to_wait(name, result)?;

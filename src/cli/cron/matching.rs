@@ -9,9 +9,9 @@ use crate::cli::cron::options_comment::{Settings, SpecifiedSettings};
 use crate::cli::cron::shell_command::ShellCommand;
 use crate::collections::CollectExt;
 use crate::format::crontab::Entry;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::CronView;
 use crate::jobs::job::Body;
+use crate::jobs::options::Setup;
 use crate::types::CronName;
 
 /// A line that has a schedule.

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use clap::Parser;
 
 use crate::format::job_options::JobOptions;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::{CronView, Missed};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::{Options, Setup, Tags};
 use crate::types::QueueName;
 
 #[derive(Parser)]

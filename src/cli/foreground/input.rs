@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use crate::cli::submit::local_options::read_up_to_stdin_limit;
 use crate::cli::support::exit::{Failure, narrate};
-use crate::jobs::command_setup::STDIN_BYTES_MAX;
+use crate::jobs::options::STDIN_BYTES_MAX;
 
 /// After this long, the user is told why nothing happens. The pipe may never be closed.
 const NOTICE_AFTER: Duration = Duration::from_secs(5);

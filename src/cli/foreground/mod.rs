@@ -23,9 +23,8 @@ use crate::cli::workers::{self, Need};
 use crate::collections::CollectExt;
 use crate::format::job_options::{ExitCodes, JobOptions};
 use crate::format::new_job;
-use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
 use crate::jobs::job::{Body, EXIT_TRY_LATER, JobView, NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::options::{KILL_AFTER_MS_DEFAULT, Options, Setup};
 use crate::phrases::{
     BAD_DIRECTORY, BAD_OUTPUT_FILE, CANNOT_START, KILLED_BY, MEMORY_KILL, NO_SUCH_FILE,
     OUT_OF_MEMORY, TIMED_OUT,

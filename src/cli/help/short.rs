@@ -212,7 +212,14 @@ pub(super) fn shorten_help(command: Command, path: &str) -> Command {
     let command = command.mut_args(|arg| shorten_arg_help(arg, short.flags));
     let others =
         command.get_arguments().filter(|it| it.is_hide_short_help_set() && !it.is_hide_set());
-    let others: Vec<&str> = others.filter_map(Arg::get_long).collect();
+    let mut others: Vec<&Arg> = others.collect();
+    // Job options are declared in their stored order.
+    for section in
+        others.chunk_by_mut(|one, next| one.get_help_heading() == next.get_help_heading())
+    {
+        section.sort_by_key(|it| it.get_display_order());
+    }
+    let others: Vec<&str> = others.into_iter().filter_map(Arg::get_long).collect();
     let footer = format!("More options, described by `{path} --help`:\n  --{}", others.join(" --"));
     let whole = command.get_after_long_help().or(command.get_after_help());
     let whole = whole.cloned().unwrap_or_default();

@@ -10,7 +10,7 @@ use clap::{Arg, ArgAction};
 use crate::cli::submit::{SubmitArgs, secrets};
 use crate::cli::support::exit::{Failure, narrate};
 use crate::format::job_options::JobOptions;
-use crate::jobs::command_setup::variable_fault;
+use crate::jobs::options::variable_fault;
 use crate::worker::guard::environment::{inherited_gpu_marker_vars, is_hidden_from_commands};
 
 pub(super) const FLAG: &str = "here";

@@ -7,7 +7,7 @@ use std::path::{Path, absolute};
 use bytes::Bytes;
 
 use crate::format::job_options::JobOptions;
-use crate::jobs::command_setup::STDIN_BYTES_MAX;
+use crate::jobs::options::STDIN_BYTES_MAX;
 
 /// Replaces local references with their values. `is_stdin_free` means that nothing else reads
 /// stdin.

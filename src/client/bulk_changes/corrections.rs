@@ -6,7 +6,7 @@ use std::fmt;
 use crate::client::bulk_changes::{ArrayElements, Results, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::{Error, Story};
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{RetryMode, UpdateTarget};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::options::Options;
@@ -44,7 +44,10 @@ impl Client {
     ) -> Result<(Results, Vec<UpdatedArray>), Error> {
         // An array's limit does not concern its elements.
         if (Correction { array_limit: None, ..correction.clone() }).is_empty() {
-            return Ok((self.send_option_update(ids, correction, false).await?, Vec::new()));
+            return Ok((
+                self.send_option_update(ids, correction, UpdateTarget::Pending).await?,
+                Vec::new(),
+            ));
         }
         let pending_array = |job: JobView| {
             job.options?.array_size().filter(|_| job.status == Status::Pending)?;
@@ -54,7 +57,7 @@ impl Client {
         let arrays: BTreeMap<JobId, u64> = arrays.into_iter().flatten().flatten().collect();
         let elements = self.list_pending_elements(arrays.keys().copied()).await?;
         let (all, named) = (elements.expand_ids(ids), BTreeSet::from_iter(ids));
-        let mut results = self.send_option_update(&all, correction, false).await?;
+        let mut results = self.send_option_update(&all, correction, UpdateTarget::Pending).await?;
         let mut has_started = BTreeSet::new();
         let mut is_changed = BTreeSet::new();
         for (id, result) in all.iter().zip(&mut results) {
@@ -103,7 +106,11 @@ impl Client {
             // An array that is still pending is not retried with its elements.
             let limit = Correction { array_limit: correction.array_limit, ..Correction::default() };
             let results = self
-                .send_option_update(&elements.arrays_with_only_elements_selected(), &limit, false)
+                .send_option_update(
+                    &elements.arrays_with_only_elements_selected(),
+                    &limit,
+                    UpdateTarget::Pending,
+                )
                 .await?;
             if let Some(refusal) = results.into_iter().find_map(Result::err) {
                 return Err(Error::Refused { refusal: Box::new(refusal), story: Box::default() });
@@ -128,7 +135,7 @@ impl Client {
         let inverse =
             |job: JobView| correction.inverse(job.options.as_deref().unwrap_or(Options::NONE));
         let inverses = self.fetch_and_map_jobs(ids, inverse).await?;
-        let mut results = self.send_option_update(ids, correction, true).await?;
+        let mut results = self.send_option_update(ids, correction, UpdateTarget::ForRetry).await?;
         let ready = ids.iter().zip(&results).filter(|(_, result)| result.is_ok());
         let ready: Vec<JobId> = ready.map(|(id, _)| *id).collect();
         let retried = self.retry_with_descendants(mode.action(), &ready).await;
@@ -163,7 +170,10 @@ impl Client {
         for alike in jobs.chunk_by(|one, other| one.1 == other.1) {
             let Some((_, inverse)) = alike.first() else { continue };
             let ids: Vec<JobId> = alike.iter().map(|(id, _)| *id).collect();
-            let Ok(results) = self.send_option_update(&ids, inverse, true).await else { break };
+            let Ok(results) = self.send_option_update(&ids, inverse, UpdateTarget::ForRetry).await
+            else {
+                break;
+            };
             for (id, _) in ids.iter().zip(results).filter(|(_, result)| result.is_ok()) {
                 unrestored.remove(id);
             }
@@ -175,13 +185,12 @@ impl Client {
         &self,
         ids: &[JobId],
         correction: &Correction,
-        for_retry: bool,
+        target: UpdateTarget,
     ) -> Result<Results, Error> {
         let (mut results, mut part_len) = (Results::with_capacity(ids.len()), BATCH_JOBS_MAX);
         while let Some(part) = ids.get(results.len()..).and_then(|it| it.chunks(part_len).next()) {
             let options = Box::new(correction.clone());
-            match self.request(Request::UpdateJobs { ids: part.to_vec(), options, for_retry }).await
-            {
+            match self.request(Request::UpdateJobs { ids: part.to_vec(), options, target }).await {
                 Ok(Reply::Retried(changed)) => results.extend(changed),
                 Ok(_) => return Err(unexpected_reply()),
                 // One forbidden job rejects its whole request, but must not keep the others as

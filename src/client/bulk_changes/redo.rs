@@ -3,7 +3,7 @@
 use crate::client::bulk_changes::{Results, has_rejection_code};
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
-use crate::jobs::bulk::Action;
+use crate::jobs::bulk::{Action, RedoMode};
 use crate::jobs::checkpoints::failures::invalid_redo_error;
 use crate::types::JobId;
 use crate::wire::message::{BATCH_JOBS_MAX, Code, Refusal, Reply, Request};
@@ -49,11 +49,11 @@ impl Client {
             return Err(Error::Invalid(fault));
         }
         // A later name must not be rejected after an earlier one has changed a job.
-        let checks = names.iter().skip(1).map(|name| (name, true));
-        for (name, dry_run) in
-            checks.chain(names.iter().map(|name| (name, false))).collect::<Vec<_>>()
+        let checks = names.iter().skip(1).map(|name| (name, RedoMode::DryRun));
+        for (name, mode) in
+            checks.chain(names.iter().map(|name| (name, RedoMode::Apply))).collect::<Vec<_>>()
         {
-            let results = self.send_redo(ids, name.as_ref(), dry_run).await?;
+            let results = self.send_redo(ids, name.as_ref(), mode).await?;
             // The first job is often an array, whose elements say more.
             if !results.iter().any(Result::is_ok)
                 && let Some(Err(refusal)) = results.into_iter().next_back()
@@ -64,10 +64,10 @@ impl Client {
         Ok(())
     }
 
-    async fn send_redo(&self, ids: &[JobId], name: &str, dry_run: bool) -> Result<Results, Error> {
+    async fn send_redo(&self, ids: &[JobId], name: &str, mode: RedoMode) -> Result<Results, Error> {
         let (mut results, mut part_len) = (Results::with_capacity(ids.len()), BATCH_JOBS_MAX);
         while let Some(part) = ids.get(results.len()..).and_then(|it| it.chunks(part_len).next()) {
-            let request = Request::RedoJobs { ids: part.to_vec(), name: name.into(), dry_run };
+            let request = Request::RedoJobs { ids: part.to_vec(), name: name.into(), mode };
             match self.request(request).await {
                 Ok(Reply::Retried(each)) if each.len() == part.len() => results.extend(each),
                 Ok(_) => return Err(unexpected_reply()),

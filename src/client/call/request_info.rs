@@ -46,13 +46,10 @@ pub(crate) fn is_valid_reply(request: &Request, reply: &Reply) -> bool {
             jobs.len() == results.len() && jobs.iter().zip(results).all(is_of)
         }
         (Request::UpdateJobStatus(_), Reply::Updated(results)) => results.len() == 1,
-        (Request::BatchUpdateJobStatus(updates), Reply::Updated(results)) => {
-            updates.len() == results.len()
-        }
-        (Request::ReportAttempts(reports), Reply::Updated(results)) => {
+        (Request::BatchUpdateJobStatus(reports), Reply::Updated(results)) => {
             reports.len() == results.len()
         }
-        (Request::WaitForSignal(wait), Reply::WaitState(signal)) => *wait.name == *signal.name,
+        (Request::Wait(wait, None), Reply::WaitState(signal)) => *wait.name == *signal.name,
         (Request::Call(call), Reply::Calls(page)) => {
             page.wait.as_ref().is_some_and(|wait| *call.name == *wait.name)
                 && page.calls.iter().all(|it| *call.name == *it.name && it.from == 0)
@@ -97,7 +94,7 @@ pub(crate) fn describe_request(request: &Request) -> String {
         | Request::ForgetWorker { worker }
         | Request::Heartbeat { worker, .. }
         | Request::Reserve { worker, .. } => worker.to_string(),
-        Request::RegisterWorker(new) | Request::RegisterProcess(new, _) => new.worker.to_string(),
+        Request::RegisterWorker(new, _) => new.worker.to_string(),
         Request::ReleaseJobs(release) => release.worker.to_string(),
         Request::AddCron(cron, ..) => cron.name.to_string(),
         Request::ChangeCron { name, .. } => name.to_string(),

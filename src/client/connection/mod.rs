@@ -45,7 +45,7 @@ use crate::transport::plaintext::is_here;
 use crate::transport::stream::{self, Stream};
 use crate::transport::tls::Connector;
 use crate::types::{Level, NodeId};
-use crate::wire::calls::Lane;
+use crate::wire::calls::{AnsweredBy, Lane};
 use crate::wire::frame::{
     BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE,
 };
@@ -258,10 +258,14 @@ impl Connection {
         let shared = &self.handle.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
+            let remedy = match request.answered_by() {
+                AnsweredBy::Leader => "choose another leader (raftq cluster transfer --to N)",
+                AnsweredBy::Follower | AnsweredBy::Anybody => "list an upgraded node first",
+            };
             let text = format!(
                 "the node at {} runs an older raftq: this request {NEEDS_LEVEL} {needed}, but the \
-                 node supports up to level {known}; upgrade it, or choose another leader (raftq \
-                 cluster transfer --to N). Inside a job, that address may be its worker's",
+                 node supports up to level {known}; upgrade it, or {remedy}. Inside a job, that \
+                 address may be its worker's",
                 shared.addr
             );
             let refusal = Refusal::new(Code::FailedPrecondition, text);

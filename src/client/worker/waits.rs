@@ -150,7 +150,7 @@ impl Context {
             Some(outcome) => outcome,
             None => {
                 self.prepare_new_wait(&mut call, &wait.name).await?;
-                let request = Request::waiting(wait, None);
+                let request = Request::Wait(Box::new(wait), None);
                 self.finish_wait_in_task(call, |job| async move {
                     let reply = job.request_with_retries(&client, request).await?;
                     let Reply::WaitState(signal) = reply else {

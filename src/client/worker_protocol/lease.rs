@@ -79,14 +79,11 @@ impl WorkerProtocol {
             return;
         }
         let tag = CallTag::Register { incarnation: self.incarnation, sent: now };
-        let registration = self.build_registration();
-        let request = match self.profile.process {
-            Some(secret) => Request::RegisterProcess(
-                registration,
-                self.process_info(secret, self.attempts_to_carry_over()),
-            ),
-            None => Request::RegisterWorker(registration),
-        };
+        let process = self
+            .profile
+            .process
+            .map(|secret| self.process_info(secret, self.attempts_to_carry_over()));
+        let request = Request::RegisterWorker(self.build_registration(), process);
         self.queue_outgoing_request(tag, request, CALL_TIMEOUT);
     }
 
@@ -119,9 +116,9 @@ impl WorkerProtocol {
         if let Some(secret) =
             self.profile.process.filter(|_| *count % DECLARE_EVERY == DECLARE_AFTER)
         {
-            let request = Request::RegisterProcess(
+            let request = Request::RegisterWorker(
                 self.build_registration(),
-                self.process_info(secret, Vec::new()),
+                Some(self.process_info(secret, Vec::new())),
             );
             self.queue_outgoing_request(
                 CallTag::DeclareProcess { incarnation: self.incarnation },
@@ -146,7 +143,7 @@ impl WorkerProtocol {
             let process = Process { needs_account: true, ..self.process_info(secret, Vec::new()) };
             self.queue_outgoing_request(
                 CallTag::DeclareAccount { incarnation: self.incarnation },
-                Request::RegisterProcess(self.build_registration(), process),
+                Request::RegisterWorker(self.build_registration(), Some(process)),
                 self.profile.timing.lease,
             );
         }

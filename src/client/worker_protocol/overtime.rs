@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::lease::{LEASE_MS_MIN, stop_and_kill_offsets_ms};
+use crate::jobs::options::KILL_AFTER_MS_DEFAULT;
 
 /// When a leased attempt must stop, counted from the end of its worker's own lease. One renewal of
 /// the worker's lease thus renews every attempt.

@@ -56,7 +56,7 @@ impl WorkerProtocol {
             }
             self.reports_in_flight.extend(self.outbox.pop_front());
         }
-        let request = Request::reporting(self.reports_in_flight.clone());
+        let request = Request::BatchUpdateJobStatus(self.reports_in_flight.clone());
         let timeout = CALL_TIMEOUT.saturating_add(slow_link_upload_time(&request));
         self.queue_outgoing_request(CallTag::Report, request, timeout);
     }

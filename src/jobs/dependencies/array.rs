@@ -3,9 +3,9 @@
 #[cfg(feature = "server")]
 use std::{borrow::Cow, sync::Arc};
 
-#[cfg(feature = "server")]
-use crate::jobs::command_setup::{Setup, shared_env::SharedEnv};
 use crate::jobs::options::Options;
+#[cfg(feature = "server")]
+use crate::jobs::options::{Setup, shared_env::SharedEnv};
 use crate::types::JobId;
 
 /// Maximum number of elements of an array.

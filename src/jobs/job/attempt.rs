@@ -4,11 +4,10 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::cron_origin::CronOrigin;
 use crate::jobs::job::{Body, is_zero};
 use crate::jobs::metadata::Metadata;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::resources::Resources;
 use crate::types::{Fence, GroupName, JobId, QueueName};
 

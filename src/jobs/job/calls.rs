@@ -8,11 +8,11 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::jobs::access::Secret;
-#[cfg(any(feature = "json", feature = "server"))]
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Body;
 use crate::jobs::job::children::{CHILDREN_MAX, ChildStatus, too_many_children_error};
 use crate::jobs::job::signals::{Signal, WaitRequest};
+#[cfg(any(feature = "json", feature = "server"))]
+use crate::jobs::options::Setup;
 use crate::jobs::options::{Options, deserialize_strict_options};
 use crate::msgpack::unpack::list;
 use crate::types::{Fence, JobId, QueueName};

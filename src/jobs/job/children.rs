@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::jobs::options::Options;
 #[cfg(feature = "server")]
-use crate::jobs::{command_setup::Setup, job::Body, job::NewJob};
+use crate::jobs::{job::Body, job::NewJob, options::Setup};
 use crate::types::JobId;
 
 /// Maximum number of elements of an array that has a parent. They fit in one atomic submit.

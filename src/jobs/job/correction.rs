@@ -2,8 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command_setup::Setup;
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::{Options, Setup, Tags};
 use crate::jobs::resources::Needs;
 
 /// New values for some of a job's options. The options that are not set here stay as they are.

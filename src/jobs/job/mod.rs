@@ -11,7 +11,7 @@ pub(crate) mod error_summary;
 pub(crate) mod output_event;
 pub(crate) mod owners;
 pub mod record;
-pub(crate) mod signals;
+pub mod signals;
 pub(crate) mod waiting;
 
 use std::sync::Arc;
@@ -19,12 +19,11 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::jobs::command_setup::SLOTS_MAX;
-#[cfg(feature = "server")]
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::Members;
 use crate::jobs::intake::Progress;
-use crate::jobs::options::{Options, deserialize_strict_options};
+#[cfg(feature = "server")]
+use crate::jobs::options::Setup;
+use crate::jobs::options::{Options, SLOTS_MAX, deserialize_strict_options};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::output_limit::{LAYOUT_BYTES_MAX, format_limit, is_stdout_truncated};
 use crate::msgpack::unpack::list;

@@ -194,14 +194,52 @@ pub struct NewSignal {
 
 /// Which of a signal's values a send concerns.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct SendOptions {
+pub struct SendOptions {
     /// A signal has one value per key. No key counts as one key.
-    pub(crate) key: Option<String>,
+    pub key: Option<String>,
     /// Overwrite the value that failed the job.
-    pub(crate) replace: bool,
+    pub replace: bool,
     /// The only wait that may receive the value. Must stay last, because `None` is not serialized.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(crate) wait: Option<String>,
+    pub wait: Option<String>,
+}
+
+/// A signal as its sender gives it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SendRequest {
+    pub id: JobId,
+    pub name: String,
+    pub value: Bytes,
+    /// The value is JSON, and not text.
+    pub json: bool,
+    pub options: SendOptions,
+}
+
+impl SendRequest {
+    /// Creates a request that sends text.
+    #[must_use]
+    pub fn text(id: JobId, name: &str, value: impl Into<Bytes>) -> Self {
+        Self {
+            id,
+            name: name.into(),
+            value: value.into(),
+            json: false,
+            options: SendOptions::default(),
+        }
+    }
+
+    /// Creates a request that sends JSON.
+    #[must_use]
+    pub fn json(id: JobId, name: &str, value: impl Into<Bytes>) -> Self {
+        Self { json: true, ..Self::text(id, name, value) }
+    }
+
+    /// Returns an error message if no job could accept the signal.
+    pub(crate) fn validation_error(&self) -> Option<String> {
+        let SendOptions { key, wait, .. } = &self.options;
+        invalid_signal_error(&self.name, key.as_deref(), self.value.len())
+            .or_else(|| signal_name_error(wait.as_ref()?))
+    }
 }
 
 impl SendOptions {

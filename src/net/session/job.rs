@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::jobs::access::Pass;
-use crate::jobs::command_setup::hidden_values::hide_values;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::job::JobView;
+use crate::jobs::options::hidden_values::hide_values;
 use crate::net::auth::job_token::AttemptId;
 use crate::net::auth::login;
 use crate::net::connection;

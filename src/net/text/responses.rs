@@ -7,12 +7,12 @@ use async_std::channel;
 use async_std::future::timeout;
 
 use crate::jobs::access::Pass;
-use crate::jobs::command_setup::hidden_values::hide_values_from;
 use crate::jobs::filter::Filter;
 use crate::jobs::intake::Progress;
 use crate::jobs::job::waiting::WaitKind;
 use crate::jobs::job::{JobView, Serves, Status};
 use crate::jobs::options::Options;
+use crate::jobs::options::hidden_values::hide_values_from;
 use crate::jobs::terminal::{Colours, readable};
 use crate::net::http;
 use crate::net::inbox::{Ask, ReplyTo};

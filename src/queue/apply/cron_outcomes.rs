@@ -5,13 +5,12 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::jobs::command::{Event, Fired, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::cron::health::{AwaitedRun, ON_FAILURE_QUEUE};
 use crate::jobs::cron::{CronOrigin, CronOutcome, CronView, ON_TIME_MS};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX, Status};
-use crate::jobs::options::{Options, PRIORITY_MAX};
+use crate::jobs::options::{Options, PRIORITY_MAX, Setup};
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::digest::Fold;
 use crate::queue::index::crons::Cron;

@@ -4,12 +4,11 @@
 //! clock jumps forward.
 
 use crate::jobs::command::{Event, UpdateOutcome};
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::duration::format_ms;
 use crate::jobs::intake::Extension;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::{DURATION_MS_MAX, Options};
+use crate::jobs::options::{DURATION_MS_MAX, KILL_AFTER_MS_DEFAULT, Options};
 use crate::phrases::TIMED_OUT;
 use crate::queue::apply::jobs::withdrawal_event;
 use crate::queue::job::{End, Job, Run};

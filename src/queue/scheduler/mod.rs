@@ -50,7 +50,6 @@ mod candidates;
 mod fair_share;
 mod last_slot;
 mod memory;
-mod neutral_options;
 mod open_line;
 mod points;
 mod proposed;
@@ -63,13 +62,13 @@ mod workers;
 use crate::collections;
 use crate::jobs::command::Pair;
 use crate::jobs::job::{Body, NewJob};
+use crate::jobs::options::Options;
 use crate::jobs::resources::Size;
 use crate::queue::index::ready_lines::{Class, Work};
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::candidates::Demand;
 use crate::queue::scheduler::memory::Firmness;
-use crate::queue::scheduler::neutral_options::are_scheduling_neutral;
 use crate::queue::scheduler::round::Round;
 use crate::queue::scheduler::workers::FreeWorkers;
 use crate::seeded_bugs::{Bug, is_planted};
@@ -207,7 +206,7 @@ pub(crate) fn may_preassign(machine: &Machine, jobs: &[NewJob]) -> bool {
     // A round alternates between queues, so it would start their jobs in another order.
     let is_neutral = |job: &NewJob| {
         jobs.first().is_some_and(|first| first.queue == job.queue)
-            && job.options.as_deref().is_none_or(are_scheduling_neutral)
+            && job.options.as_deref().is_none_or(Options::are_scheduling_neutral)
     };
     !machine.registry.offers().is_empty()
         && (!any_job_has_options(jobs) || jobs.iter().all(is_neutral))

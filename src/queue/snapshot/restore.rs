@@ -7,10 +7,10 @@ use imbl::OrdMap;
 use serde::Deserialize;
 
 use crate::jobs::access::{TOKENS_MAX, TokenId};
-use crate::jobs::command_setup::shared_env::SharedEnv;
 use crate::jobs::cron::{CRON_ERROR_BYTES_MAX, CRONS_MAX, MADE_UP_MAX};
 use crate::jobs::intake::Intake;
 use crate::jobs::job::{BODY_BYTES_MAX, Status, WORKER_SLOTS_MAX};
+use crate::jobs::options::shared_env::SharedEnv;
 use crate::jobs::queue_rules::QueueChange;
 use crate::msgpack::unpack::List;
 use crate::queue::apply::stopping_attempts::StoppingAttempt;

@@ -107,7 +107,7 @@ fn failing_on_failure_hook_is_reported_until_it_succeeds() {
     fire_next_slot(&mut rig, 10_000);
     let note = |rig: &Rig| view(rig, "c").note(|at| at.to_string());
     assert_eq!(note(&rig), "last job completed; on-failure command failed with exit code 1");
-    rig.apply(Command::RetryJob(vec![command]));
+    rig.apply(Command::retrying(vec![command]));
     run(&mut rig, command, true);
     assert_eq!((note(&rig), failure_commands(&rig).len()), ("last job completed".into(), 1));
 }

@@ -2,9 +2,8 @@
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
 use crate::jobs::command::{CancelOutcome, Command, Outcome, SubmitOutcome, Untied};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::{Options, UniqueUntil};
+use crate::jobs::options::{Options, Setup, UniqueUntil};
 use crate::queue::tests::builders::{command, command_with, id};
 use crate::queue::tests::rig::Rig;
 use crate::queue::tests::tokens::token;

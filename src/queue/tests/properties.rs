@@ -286,13 +286,11 @@ fn serves_for(which: u8) -> Serves {
 
 fn command(machine: &Machine, op: &Op) -> Option<Command> {
     let name = |which: usize| worker(WORKERS[which]);
+    let new_jobs =
+        |jobs: &[_]| jobs.iter().map(|&(number, shape)| new_job(number, shape)).collect();
     Some(match op {
-        Op::Submit(jobs) => Command::SubmitJob(
-            jobs.iter().map(|(number, shape)| new_job(*number, *shape)).collect(),
-        ),
-        Op::SubmitAtomic(jobs) => Command::SubmitAtomic(
-            jobs.iter().map(|(number, shape)| new_job(*number, *shape)).collect(),
-        ),
+        Op::Submit(jobs) => Command::SubmitJob(new_jobs(jobs)),
+        Op::SubmitAtomic(jobs) => Command::SubmitAtomic(new_jobs(jobs), None),
         Op::Assign(pairs) => Command::AssignJob(
             pairs
                 .iter()
@@ -306,16 +304,17 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         Op::Schedule { max } => {
             Command::AssignJob(schedule(machine, &|_, _| true, &Proposed::default(), *max))
         }
-        Op::Register { worker, start, slots, serves, gave_up } => {
-            Command::RegisterWorker(Registration {
+        Op::Register { worker, start, slots, serves, gave_up } => Command::RegisterWorker(
+            Registration {
                 worker: name(*worker),
                 incarnation: Incarnation(*start),
                 slots: *slots,
                 serves: serves_for(*serves),
                 tags: options([0, 2, 5][(*slots % 3) as usize]).tags,
                 gave_up: gave_up.map(Incarnation),
-            })
-        }
+            },
+            None,
+        ),
         Op::Report(reports) => Command::BatchUpdateJobStatus(
             reports
                 .iter()
@@ -328,6 +327,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
                         _ => verdict(*completed),
                     },
                 })
+                .map(Into::into)
                 .collect(),
         ),
         Op::Cancel(numbers) => Command::CancelJob(numbers.iter().copied().map(id).collect()),
@@ -346,7 +346,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         Op::Change(which, change) => {
             Command::ChangeQueue(queue(["p", "q", "r"][usize::from(*which)]), *change)
         }
-        Op::Retry(numbers) => Command::RetryJob(numbers.iter().copied().map(id).collect()),
+        Op::Retry(numbers) => Command::retrying(numbers.iter().copied().map(id).collect()),
         Op::Purge(numbers) => Command::PurgeJob(numbers.iter().copied().map(id).collect()),
         Op::SetIntake(worker, intake) => Command::ChangeWorker(name(*worker), *intake),
         Op::ReportProgress(number, stale, percent) => Command::ReportProgress(ProgressReport {
@@ -381,7 +381,7 @@ fn command(machine: &Machine, op: &Op) -> Option<Command> {
         Op::Fail(nth, next) => fail_running_job_command(machine, *nth, *next)?,
         Op::RunNow(number) => Command::RunNow(vec![id(*number)]),
         Op::Update(job, correction, for_retry) => {
-            Command::UpdateJobs(vec![id(*job)], Box::new(correction.clone()), *for_retry)
+            Command::UpdateJobs(vec![id(*job)], Box::new(correction.clone()), (*for_retry).into())
         }
         Op::Noop | Op::Wait(_) => return None,
     })
@@ -392,7 +392,7 @@ fn fail_running_job_command(machine: &Machine, nth: u64, next: NextStep) -> Opti
     let mut jobs = (0..24).filter_map(|number| machine.job(id((nth + number) % 24)));
     let job = jobs.find(|job| job.status == Status::Running)?;
     let update = StatusUpdate { job: job.id, fence: job.fence()?, verdict: verdict(false) };
-    Some(Command::ReportAttempts(vec![AttemptReport::new(update, next)]))
+    Some(Command::BatchUpdateJobStatus(vec![AttemptReport::new(update, next)]))
 }
 
 /// Called after each entry with the machine, the command (`None` for a no-op) and the result.
@@ -477,7 +477,7 @@ proptest! {
             }
             ended.retain(|(job, _)| machine.is_known(*job));
             if let Some(Outcome::Retried(results)) = applied.map(|it| &it.outcome) {
-                let Some(Stamped { command: Command::RetryJob(ids), .. }) = stamped else {
+                let Some(Stamped { command: Command::RetryJob(ids, _), .. }) = stamped else {
                     panic!("nothing else is retried")
                 };
                 for (id, _) in ids.iter().zip(results).filter(|(_, it)| **it == RetryOutcome::Retried) {
@@ -557,7 +557,7 @@ proptest! {
                     revived.remove(&number);
                 }
             }
-            if let Some(Stamped { command: Command::RetryJob(ids), .. }) = stamped {
+            if let Some(Stamped { command: Command::RetryJob(ids, _), .. }) = stamped {
                 revived.extend(ids);
             }
             // A job that one entry submitted, ended and purged never started.
@@ -622,7 +622,7 @@ proptest! {
                 tags: tags.clone(),
                 gave_up: None,
             };
-            apply(&mut machine, Command::RegisterWorker(registration));
+            apply(&mut machine, Command::RegisterWorker(registration, None));
         }
         (0..24).for_each(|number| apply(&mut machine, Command::CloseBatch(id(number))));
         for _ in 0..60 {
@@ -633,7 +633,7 @@ proptest! {
             let reports = running.filter_map(|job| {
                 Some(StatusUpdate { job: job.id, fence: job.fence()?, verdict: verdict(true) })
             });
-            let reports = reports.collect();
+            let reports = reports.map(Into::into).collect();
             apply(&mut machine, Command::BatchUpdateJobStatus(reports));
         }
         for job in (0..24).filter_map(|number| machine.job(id(number))) {

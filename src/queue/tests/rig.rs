@@ -198,7 +198,7 @@ impl Rig {
     }
 
     pub(crate) fn retry(&mut self, number: u64) -> RetryOutcome {
-        let Outcome::Retried(outcomes) = self.apply(Command::RetryJob(vec![id(number)])) else {
+        let Outcome::Retried(outcomes) = self.apply(Command::retrying(vec![id(number)])) else {
             panic!("not the outcome of a retry")
         };
         only_item(outcomes)
@@ -208,7 +208,7 @@ impl Rig {
 /// Workers and their attempts.
 impl Rig {
     pub(crate) fn register(&mut self, new: Registration) -> RegisterOutcome {
-        let Outcome::Registered(outcome) = self.apply(Command::RegisterWorker(new)) else {
+        let Outcome::Registered(outcome) = self.apply(Command::RegisterWorker(new, None)) else {
             panic!("not the outcome of a registration")
         };
         outcome
@@ -259,7 +259,7 @@ impl Rig {
     pub(crate) fn try_report(&mut self, number: u64, verdict: Verdict, next: NextStep) -> bool {
         let (job, fence) = self.attempt(number);
         let report = AttemptReport::new(StatusUpdate { job, fence, verdict }, next);
-        self.apply(Command::ReportAttempts(vec![report]))
+        self.apply(Command::BatchUpdateJobStatus(vec![report]))
             == Outcome::Updated(vec![UpdateOutcome::Applied])
     }
 

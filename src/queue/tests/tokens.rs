@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role, TOKENS_MAX, TokenId};
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::change::What;
 use crate::jobs::command::{
     CancelOutcome, ChangeError, CloseOutcome, Command, KeyOutcome, Outcome, RetryOutcome,
@@ -114,7 +115,7 @@ fn entries_and_workers_record_their_token() {
     let why = rig.view(1).error;
     assert_eq!(why.as_deref(), Some("cancelled while it waited, by alice"));
     let new = registration("w", 1, 1, Serves::Payloads(vec![queue("mail")]));
-    let command = Command::By(by(Some("k7qm2xpa")), Box::new(Command::RegisterWorker(new)));
+    let command = Command::By(by(Some("k7qm2xpa")), Box::new(Command::RegisterWorker(new, None)));
     assert!(command.summary().1.ends_with("by alice"));
     rig.apply(command);
     let owner = rig.machine.worker(&worker("w")).unwrap().owner;
@@ -186,7 +187,7 @@ fn update_requires_the_same_permissions_as_submit() {
     let mut update = |number| {
         let by = By { name: "alice".into(), token: Some(numbered_token(1).id) };
         let correction = Box::new(Correction { priority: Some(9), ..Correction::default() });
-        let update = Command::UpdateJobs(vec![id(number)], correction, false);
+        let update = Command::UpdateJobs(vec![id(number)], correction, UpdateTarget::Pending);
         rig.apply(Command::By(by, Box::new(update)))
     };
     assert_eq!(update(1), Outcome::JobsChanged(vec![Ok(())]));
@@ -223,7 +224,7 @@ fn scoped_token_cannot_see_jobs_of_other_queues() {
         Outcome::Cancelled(vec![CancelOutcome::NotFound, CancelOutcome::Cancelled])
     );
     assert_eq!(
-        apply(Command::RetryJob(vec![id(2), id(3)])),
+        apply(Command::retrying(vec![id(2), id(3)])),
         Outcome::Retried(vec![RetryOutcome::NotFound, RetryOutcome::Retried])
     );
 }

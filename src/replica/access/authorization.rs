@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::jobs::access::{By, KeyChange, Right, Role, TokenId};
-use crate::jobs::command::{Command, StatusUpdate, Untied};
+use crate::jobs::command::{Command, Untied};
 use crate::jobs::job::NewJob;
 use crate::queue::index::workers::WorkerState;
 use crate::queue::tokens::{Keys, Token};
@@ -376,7 +376,7 @@ impl<W> Replica<W> {
     ) -> Result<Request, Refusal> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "the others name neither")]
         match request {
-            Request::RegisterWorker(ref new) | Request::RegisterProcess(ref new, _) => {
+            Request::RegisterWorker(ref new, _) => {
                 let known = self.machine.worker(&new.worker);
                 let is_free = known.is_none_or(|it| it.state != WorkerState::Live);
                 let holder = known.and_then(|it| it.owner);
@@ -405,21 +405,16 @@ impl<W> Replica<W> {
             Request::ReleaseJobs(ref release) => {
                 self.check_worker_ownership(owner, &release.worker).map(|()| request)
             }
-            Request::UpdateJobStatus(update) => {
-                Ok(Request::UpdateJobStatus(self.invalidate_report_if_not_owned(owner, update)?))
+            Request::UpdateJobStatus(mut update) => {
+                update.fence = self.zero_fence_if_not_owned(owner, update.job, update.fence)?;
+                Ok(Request::UpdateJobStatus(update))
             }
-            Request::BatchUpdateJobStatus(updates) => {
-                let own = updates
-                    .into_iter()
-                    .map(|update| self.invalidate_report_if_not_owned(owner, update));
-                Ok(Request::BatchUpdateJobStatus(own.collect::<Result<_, _>>()?))
-            }
-            Request::ReportAttempts(mut reports) => {
+            Request::BatchUpdateJobStatus(mut reports) => {
                 for report in &mut reports {
                     let update = &mut report.update;
                     update.fence = self.zero_fence_if_not_owned(owner, update.job, update.fence)?;
                 }
-                Ok(Request::ReportAttempts(reports))
+                Ok(Request::BatchUpdateJobStatus(reports))
             }
             Request::NoteAttempt(mut note) => {
                 note.fence = self.zero_fence_if_not_owned(owner, note.job, note.fence)?;
@@ -433,13 +428,9 @@ impl<W> Replica<W> {
                 write.fence = self.zero_fence_if_not_owned(owner, write.job, write.fence)?;
                 Ok(Request::WriteFailure(write))
             }
-            Request::WaitForSignal(mut wait) => {
+            Request::Wait(mut wait, child) => {
                 wait.fence = self.zero_fence_if_not_owned(owner, wait.job, wait.fence)?;
-                Ok(Request::WaitForSignal(wait))
-            }
-            Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child } => {
-                let fence = self.zero_fence_if_not_owned(owner, job, fence)?;
-                Ok(Request::WaitForChild { job, fence, name, timeout_ms, stop, call, child })
+                Ok(Request::Wait(wait, child))
             }
             Request::Call(mut call) => {
                 call.fence = self.zero_fence_if_not_owned(owner, call.job, call.fence)?;
@@ -503,17 +494,7 @@ impl<W> Replica<W> {
         })
     }
 
-    /// Clears a report's fence if the attempt belongs to another owner. The report is then rejected
-    /// as stale.
-    fn invalidate_report_if_not_owned(
-        &self,
-        owner: Owner,
-        update: StatusUpdate,
-    ) -> Result<StatusUpdate, Refusal> {
-        let fence = self.zero_fence_if_not_owned(owner, update.job, update.fence)?;
-        Ok(StatusUpdate { fence, ..update })
-    }
-
+    /// Clears the fence of another owner's attempt. The request is then rejected as stale.
     fn zero_fence_if_not_owned(
         &self,
         owner: Owner,

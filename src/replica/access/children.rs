@@ -6,10 +6,9 @@
 use std::sync::Arc;
 
 use crate::jobs::access::{QueuePattern, Right, Role, Secret};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::{Body, NewJob};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::token_format;
 use crate::queue::job::{Job, Kind};
 use crate::queue::tokens::Token;

@@ -69,9 +69,7 @@ impl UnappliedEntries {
         command: &Command,
     ) {
         match command {
-            Command::SubmitJob(jobs)
-            | Command::SubmitAtomic(jobs)
-            | Command::SubmitElements(jobs, _) => {
+            Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs, _) => {
                 for job in jobs {
                     let priority = job.options.as_deref().unwrap_or(Options::NONE).priority;
                     if let Some(last) = self.submitted.get_mut(usize::from(priority)) {
@@ -81,7 +79,6 @@ impl UnappliedEntries {
             }
             Command::AssignJob(_)
             | Command::UpdateJobStatus(_)
-            | Command::BatchUpdateJobStatus(_)
             | Command::ReportProgress(_)
             | Command::WriteCheckpoints(_)
             | Command::WriteFailure(_)
@@ -89,8 +86,9 @@ impl UnappliedEntries {
             | Command::GrowLeases(_)
             | Command::NoteAttempt(AttemptNote { note: Note::Awaits(_), .. })
             | Command::Tick => {}
-            Command::ReportAttempts(all) if all.iter().all(|it| it.next == NextStep::Usual) => {}
-            Command::WaitForSignal(wait) if !wait.stop => {}
+            Command::BatchUpdateJobStatus(all)
+                if all.iter().all(|it| it.next == NextStep::Usual) => {}
+            Command::Wait(wait, None) if !wait.stop => {}
             Command::By(_, command) => self.record_effect_on_job_order(index, command),
             _ => self.reordered = index,
         }

@@ -6,11 +6,10 @@
 use bytes::Bytes;
 use fastrand::Rng;
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::job::{Body, NewJob, Verdict};
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::{Options, UniqueUntil};
+use crate::jobs::options::{Options, Setup, UniqueUntil};
 use crate::jobs::queue_rules::Rate;
 use crate::sim::actors::workflows::{PERIOD_MS, is_workflow_job, workflow_job_id};
 use crate::sim::history::generate::tagged;

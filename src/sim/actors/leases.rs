@@ -4,10 +4,9 @@ use std::ops::Range;
 
 use fastrand::Rng;
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::lease::Lease;
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::wire::message::Request;
 
 /// Some outages are shorter than these leases, and some are longer.

@@ -1,7 +1,6 @@
 //! The resources that simulated workers offer, and the sizes of simulated jobs.
 
-use crate::jobs::command_setup::Setup;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::resources::{MEMORY, Resource, Resources};
 
 /// The slots of the largest job.

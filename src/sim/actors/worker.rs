@@ -822,10 +822,7 @@ fn new_secret(rng: &mut Rng) -> ProcessSecret {
 fn reports_in_request(request: &Request) -> Vec<(&StatusUpdate, NextStep)> {
     #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else reports")]
     match request {
-        Request::BatchUpdateJobStatus(updates) => {
-            updates.iter().map(|it| (it, NextStep::Usual)).collect()
-        }
-        Request::ReportAttempts(reports) => {
+        Request::BatchUpdateJobStatus(reports) => {
             reports.iter().map(|it| (&it.update, it.next)).collect()
         }
         Request::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],

@@ -8,12 +8,11 @@ use fastrand::Rng;
 use std::sync::Arc;
 
 use crate::jobs::bulk::RetryMode;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::inputs::ReadInputs;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{Body, NewJob, OUTPUT_BYTES_MAX};
 use crate::jobs::lease::Lease;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::types::{JobId, Millis, QueueName, UniqueKey};
 use crate::wire::message::Request;
 

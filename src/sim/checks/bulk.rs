@@ -108,7 +108,7 @@ fn equivalent_non_bulk_command(action: Action, ids: Vec<JobId>) -> Command {
         Action::Cancel => Command::CancelJob(ids),
         Action::RunNow => Command::RunNow(ids),
         Action::Purge => Command::PurgeJob(ids),
-        retry => Command::retrying(ids, retry.retry_mode().expect("the other actions are retries")),
+        retry => Command::RetryJob(ids, retry.retry_mode().expect("the other actions are retries")),
     }
 }
 

@@ -40,7 +40,7 @@ impl ChildWatch {
         self.expected = None;
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command waits for a child")]
         let (request, named) = match command {
-            Command::WaitForChild(request, child) => (&**request, Some(*child)),
+            Command::Wait(request, Some(child)) => (&**request, Some(*child)),
             Command::Call(_, call) => (&call.wait, None),
             _ => return,
         };
@@ -65,7 +65,7 @@ impl ChildWatch {
         command: &Command,
         Applied { outcome, events, .. }: &Applied,
     ) -> Result<(), Violation> {
-        if let (Command::SubmitAtomic(jobs), Outcome::SubmittedAtomic(Ok(created))) =
+        if let (Command::SubmitAtomic(jobs, None), Outcome::SubmittedAtomic(Ok(created))) =
             (command, outcome)
             && let Some(parent) = jobs.first().and_then(|job| job.options.as_ref()?.parent())
         {

@@ -37,9 +37,8 @@ impl Failures {
         let reports: Vec<(&StatusUpdate, NextStep)> = match command {
             Command::UpdateJobStatus(update) => vec![(update, NextStep::Usual)],
             Command::BatchUpdateJobStatus(all) => {
-                all.iter().map(|it| (it, NextStep::Usual)).collect()
+                all.iter().map(|it| (&it.update, it.next)).collect()
             }
-            Command::ReportAttempts(all) => all.iter().map(|it| (&it.update, it.next)).collect(),
             _ => Vec::new(),
         };
         let mut seen = BTreeSet::new();

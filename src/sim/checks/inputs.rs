@@ -62,10 +62,7 @@ impl InputChecker {
             }
             self.0.insert(id, now);
         }
-        if let Command::SubmitJob(jobs)
-        | Command::SubmitAtomic(jobs)
-        | Command::SubmitElements(jobs, _) = command
-        {
+        if let Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs, _) = command {
             let reader = |id| Some((id, Reader::from_machine(machine, id)?));
             self.0.extend(jobs.iter().filter_map(|job| reader(job.id)));
         }

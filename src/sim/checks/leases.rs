@@ -236,7 +236,7 @@ impl LeaseChecker {
         self.counts.detached += u64::from(is_detached && !was_detached);
         // A registration detaches and adopts in one step if the worker was not lost yet.
         let is_kept =
-            matches!(command, Command::RegisterProcess(new, _) if new.worker == after.worker);
+            matches!(command, Command::RegisterWorker(new, Some(_)) if new.worker == after.worker);
         self.counts.adopted += u64::from(is_kept && !is_detached);
         Ok(())
     }
@@ -256,8 +256,7 @@ fn has_result_for_attempt(command: &Command, fence: Fence) -> bool {
     #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is a report")]
     match command {
         Command::UpdateJobStatus(update) => is_own(update),
-        Command::BatchUpdateJobStatus(all) => all.iter().any(is_own),
-        Command::ReportAttempts(all) => {
+        Command::BatchUpdateJobStatus(all) => {
             all.iter().any(|it| is_own(&it.update) && it.next != NextStep::Interrupted)
         }
         _ => false,

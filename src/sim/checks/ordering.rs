@@ -44,7 +44,7 @@ impl PriorState {
                 running: all.iter().filter_map(|(id, _)| running(id)).collect(),
                 rules: None,
             },
-            Command::WaitForSignal(wait) => {
+            Command::Wait(wait, None) => {
                 Self { running: running(&wait.job).into_iter().collect(), rules: None }
             }
             Command::ChangeQueue(queue, _) => {
@@ -96,15 +96,12 @@ impl OrderChecker {
         match command {
             Command::UpdateJobStatus(StatusUpdate { job, fence, .. }) => confirm(*job, *fence),
             Command::BatchUpdateJobStatus(all) => {
-                all.iter().for_each(|it| confirm(it.job, it.fence))
-            }
-            Command::ReportAttempts(all) => {
                 all.iter().for_each(|it| confirm(it.update.job, it.update.fence))
             }
             Command::ReleaseJob(release) => {
                 release.jobs.iter().for_each(|(id, fence)| confirm(*id, *fence))
             }
-            Command::CancelJob(_) | Command::ExpireAttempts(_) | Command::WaitForSignal(_) => {
+            Command::CancelJob(_) | Command::ExpireAttempts(_) | Command::Wait(_, None) => {
                 if matches!(command, Command::ExpireAttempts(_)) {
                     check_no_early_timeouts(machine, &before.running)?;
                 }

@@ -70,7 +70,7 @@ impl<'a> AtomicJobs<'a> {
     fn capture_before_entry(machine: &Machine, command: &'a Command) -> Self {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command is all or nothing")]
         let jobs = match command {
-            Command::SubmitAtomic(jobs) | Command::SubmitElements(jobs, _) => jobs.as_slice(),
+            Command::SubmitAtomic(jobs, _) => jobs.as_slice(),
             _ => &[],
         };
         Self(jobs.iter().map(|job| (&job.id, machine.is_known(job.id))).collect())
@@ -288,8 +288,7 @@ impl Reference {
                     }
                     together.check_outcome(&self.machine, &applied.outcome)?;
                     if let Command::SubmitJob(jobs)
-                    | Command::SubmitAtomic(jobs)
-                    | Command::SubmitElements(jobs, _)
+                    | Command::SubmitAtomic(jobs, _)
                     | Command::Call(jobs, _) = command
                     {
                         jobs.iter().for_each(|job| self.update_ready_position(job.id, entry.index));
@@ -338,10 +337,7 @@ impl Reference {
             Command::ChangeCron(_, CronChange::Trigger(job), _) => {
                 self.update_ready_position(*job, index)
             }
-            Command::RetryJob(ids)
-            | Command::RetryJobIgnoringAfter(ids)
-            | Command::RetryJobKeepingWaits(ids, _)
-            | Command::RestartJob(ids, _) => {
+            Command::RetryJob(ids, _) => {
                 ids.iter().for_each(|job| self.update_ready_position(*job, index));
             }
             Command::AssignJob(pairs) => {
@@ -666,14 +662,17 @@ mod tests {
         let mut reference = Reference::default();
         apply(
             &mut reference,
-            Command::RegisterWorker(Registration {
-                worker: worker(),
-                incarnation: Incarnation(1),
-                slots: 2,
-                serves: Serves::Commands,
-                tags: Tags::default(),
-                gave_up: None,
-            }),
+            Command::RegisterWorker(
+                Registration {
+                    worker: worker(),
+                    incarnation: Incarnation(1),
+                    slots: 2,
+                    serves: Serves::Commands,
+                    tags: Tags::default(),
+                    gave_up: None,
+                },
+                None,
+            ),
         );
         for number in 1..=3 {
             let (queue, body) = (QueueName::default(), Body::Command(vec!["true".into()]));
@@ -717,7 +716,7 @@ mod tests {
         let job = |number| {
             NewJob::plain(id(number), QueueName::default(), Body::Command(vec!["true".into()]))
         };
-        let command = Command::SubmitAtomic(vec![job(1), job(4)]);
+        let command = Command::SubmitAtomic(vec![job(1), job(4)], None);
         let before = reference();
         let together = AtomicJobs::capture_before_entry(&before.machine, &command);
         let all = Outcome::SubmittedAtomic(Ok(vec![false, true]));

@@ -166,9 +166,7 @@ impl RevocationChecker {
                 self.signed_submits += u64::from(command.is_submit());
                 self.check_no_revoked_writer(log, entry, command)?;
             }
-            Command::SubmitJob(jobs)
-            | Command::SubmitAtomic(jobs)
-            | Command::SubmitElements(jobs, _) => {
+            Command::SubmitJob(jobs) | Command::SubmitAtomic(jobs, _) => {
                 jobs.iter().try_for_each(|job| check_author(self.authors.get(&job.id)))?;
             }
             Command::CancelJob(ids) => {

@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::{KeptProgress, RedoMode, RetryMode};
 use crate::jobs::checkpoints::Operation;
 use crate::jobs::checkpoints::failures::{FailureOperation, matches_redo};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
@@ -104,14 +105,11 @@ enum AttemptEnd {
 fn is_loss(command: &Command, fence: Fence) -> bool {
     match command {
         Command::By(_, command) => is_loss(command, fence),
-        Command::ReportAttempts(reports) => {
+        Command::BatchUpdateJobStatus(reports) => {
             let own = reports.iter().find(|it| it.update.fence == fence);
             own.is_some_and(|it| it.next == NextStep::Interrupted)
         }
-        Command::UpdateJobStatus(_)
-        | Command::BatchUpdateJobStatus(_)
-        | Command::ExpireAttempts(_)
-        | Command::WaitForSignal(_) => false,
+        Command::UpdateJobStatus(_) | Command::ExpireAttempts(_) | Command::Wait(_, None) => false,
         _ => true,
     }
 }
@@ -120,11 +118,10 @@ fn is_loss(command: &Command, fence: Fence) -> bool {
 #[expect(clippy::wildcard_enum_match_arm, reason = "no other command reports an attempt")]
 fn next_step_in_report(command: &Command, fence: Fence) -> Option<NextStep> {
     match command {
-        Command::ReportAttempts(all) => Some(all.iter().find(|it| it.update.fence == fence)?.next),
-        Command::UpdateJobStatus(it) => (it.fence == fence).then_some(NextStep::Usual),
         Command::BatchUpdateJobStatus(all) => {
-            all.iter().any(|it| it.fence == fence).then_some(NextStep::Usual)
+            Some(all.iter().find(|it| it.update.fence == fence)?.next)
         }
+        Command::UpdateJobStatus(it) => (it.fence == fence).then_some(NextStep::Usual),
         _ => None,
     }
 }
@@ -150,7 +147,7 @@ impl SignalWatch {
     pub(super) fn track_job_before_entry(&mut self, machine: &Machine, command: &Command) {
         #[expect(clippy::wildcard_enum_match_arm, reason = "no other command adds a wait")]
         let id = match command {
-            Command::WaitForSignal(request) => request.job,
+            Command::Wait(request, None) => request.job,
             Command::SendSignal(signal) => signal.job,
             _ => return,
         };
@@ -174,7 +171,7 @@ impl SignalWatch {
             }
             waits.apply_retry_or_run_now(machine, job, command);
             match (command, outcome) {
-                (Command::WaitForSignal(request), Outcome::WaitState(Ok(found)))
+                (Command::Wait(request, None), Outcome::WaitState(Ok(found)))
                     if request.job == *id =>
                 {
                     waits.check_wait(job, request, found, now)?;
@@ -217,7 +214,7 @@ impl JobWaits {
                 self.final_attempt =
                     self.running.filter(|own| *own == it.fence).or(self.final_attempt);
             }
-            (Command::RedoJobs(ids, pattern, false), Outcome::JobsChanged(results))
+            (Command::RedoJobs(ids, pattern, RedoMode::Apply), Outcome::JobsChanged(results))
                 if ids.iter().zip(results).any(|(id, it)| *id == job.id && it.is_ok()) =>
             {
                 self.waits.retain(|name, it| !(it.has_timed_out && matches_redo(pattern, name)));
@@ -254,11 +251,16 @@ impl JobWaits {
 
     fn apply_retry_or_run_now(&mut self, machine: &Machine, job: &Job, command: &Command) {
         if self.has_finished && !job.status.is_final() {
-            if matches!(command, Command::RestartJob(..)) {
+            if matches!(
+                command,
+                Command::RetryJob(_, RetryMode { keeps: KeptProgress::Nothing, .. })
+            ) {
                 *self = Self::default();
             }
-            if !matches!(command, Command::RetryJobKeepingWaits(..))
-                && let Some(reopened) = self.last_timeout.take()
+            if !matches!(
+                command,
+                Command::RetryJob(_, RetryMode { keeps: KeptProgress::StepsAndWaits, .. })
+            ) && let Some(reopened) = self.last_timeout.take()
                 && !(self.may_keep_timeout && has_outcome(machine, job, &reopened))
             {
                 self.waits.remove(&reopened);

@@ -12,6 +12,7 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::CallTag;
 use crate::jobs::command::{Registration, StatusUpdate};
+use crate::jobs::next_step::AttemptReport;
 use crate::replica::view::Notice;
 use crate::sim::violation::Violation;
 use crate::types::{Fence, Incarnation};
@@ -155,11 +156,11 @@ impl ProtocolChecker {
     fn check_request(&mut self, request: &Request) -> Result<(), Violation> {
         #[expect(clippy::wildcard_enum_match_arm, reason = "nothing else decides about jobs")]
         match request {
-            Request::BatchUpdateJobStatus(updates) => {
-                self.check_no_interrupted_job_completed(updates.iter())
-            }
-            Request::ReportAttempts(reports) => {
-                self.bystanders.retain(|fence| reports.iter().all(|it| it.update.fence != *fence));
+            Request::BatchUpdateJobStatus(reports) => {
+                if !reports.iter().all(AttemptReport::is_status_only) {
+                    self.bystanders
+                        .retain(|fence| reports.iter().all(|it| it.update.fence != *fence));
+                }
                 self.check_no_interrupted_job_completed(reports.iter().map(|it| &it.update))
             }
             Request::ReleaseJobs(release) if !release.leaving => {
@@ -167,7 +168,7 @@ impl ProtocolChecker {
                 Ok(())
             }
             // A registration does not invalidate the reports of the attempts that it keeps.
-            Request::RegisterProcess(registration, process)
+            Request::RegisterWorker(registration, Some(process))
                 if self
                     .open_report
                     .iter()
@@ -176,7 +177,7 @@ impl ProtocolChecker {
                 self.bystanders.retain(|fence| process.kept.iter().all(|(_, it)| it != fence));
                 self.check_no_attempt_wrongly_charged(registration)
             }
-            Request::ReleaseJobs(_) | Request::RegisterWorker(_) | Request::RegisterProcess(..)
+            Request::ReleaseJobs(_) | Request::RegisterWorker(..)
                 if !self.open_report.is_empty() =>
             {
                 Err(format!(
@@ -185,7 +186,7 @@ impl ProtocolChecker {
                     request.name()
                 ))
             }
-            Request::RegisterWorker(registration) => {
+            Request::RegisterWorker(registration, None) => {
                 self.check_no_attempt_wrongly_charged(registration)
             }
             _ => Ok(()),

@@ -4,8 +4,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::jobs::command_setup::KILL_AFTER_MS_DEFAULT;
 use crate::jobs::lease::{LEASE_MS_MIN, stop_and_kill_offsets_ms};
+use crate::jobs::options::KILL_AFTER_MS_DEFAULT;
 use crate::sim::checks::bounded::trim_to_highest_keys;
 use crate::types::{Fence, JobId};
 

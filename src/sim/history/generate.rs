@@ -106,7 +106,7 @@ impl World {
             tags: Tags::default(),
             gave_up: self.rng.bool().then_some(former),
         };
-        self.apply_command(Command::RegisterWorker(registration));
+        self.apply_command(Command::RegisterWorker(registration, None));
     }
 
     fn worker_incarnation(&self) -> Incarnation {

@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::jobs::bulk::{KeptProgress, RetryMode};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::calls::{CallRequest, Child};
 use crate::jobs::job::children::child_array;
 use crate::jobs::job::signals::{SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::job::Job;
 use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario};
@@ -108,7 +107,7 @@ impl Calls {
         if !has_record && (!machine.is_known(child) || scenario.rng.u32(0..3) == 0) {
             return Some(Request::SubmitAtomic(jobs.clone()));
         }
-        Some(Request::waiting(wait, Some(child)))
+        Some(Request::Wait(Box::new(wait), Some(child)))
     }
 }
 

@@ -63,7 +63,7 @@ fn random_request(
                 1 => Request::RedoJobs {
                     ids,
                     name: rng.choice([name, "*r*", "*"])?.into(),
-                    dry_run: rng.bool(),
+                    mode: rng.bool().into(),
                 },
                 _ => Request::retrying(ids),
             });
@@ -91,7 +91,7 @@ fn random_request(
         }
         5..9 => {
             let (name, timeout_ms) = (rng.choice(WAITS)?, rng.choice([0, 0, 0, 30])?);
-            Some(Request::waiting(WaitRequest::new(attempt, name, timeout_ms, 1), None))
+            Some(Request::Wait(Box::new(WaitRequest::new(attempt, name, timeout_ms, 1)), None))
         }
         9 => write(FailureWrite {
             next: "next".into(),

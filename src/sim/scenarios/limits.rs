@@ -5,13 +5,13 @@
 
 use fastrand::Rng;
 
-use crate::jobs::command_setup::{KILL_AFTER_MS_DEFAULT, Setup};
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
 use crate::jobs::lease::Lease;
-use crate::jobs::options::Options;
+use crate::jobs::options::{KILL_AFTER_MS_DEFAULT, Options, Setup};
 use crate::jobs::queue_rules::{QueueChange, Rate};
 use crate::sim::scenarios::random_requests::QUEUE;
 use crate::sim::scenarios::{BUILT_IN_WORKER, LARGE_WORKER, Scenario, queue_name};
@@ -51,7 +51,7 @@ fn random_request(scenario: &mut Scenario, array: JobId) -> Request {
         7 => {
             let options =
                 Box::new(Correction { array_limit: limit.or(Some(0)), ..Correction::default() });
-            Request::UpdateJobs { ids: vec![array], options, for_retry: false }
+            Request::UpdateJobs { ids: vec![array], options, target: UpdateTarget::Pending }
         }
         8 => Request::ChangeQueue { queue, change: QueueChange::Limit(rng.bool().then_some(3)) },
         9 => {

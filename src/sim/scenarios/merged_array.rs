@@ -2,12 +2,11 @@
 //!
 //! `checks/inputs.rs` checks that no element is purged before that job has finished.
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::limits::LimitsChange;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::machine::Machine;
 use crate::sim::actors::guard::Script;
 use crate::sim::scenarios::{LARGE_WORKER, Scenario, queue_name};

@@ -9,8 +9,9 @@ use serde_bytes::ByteArray;
 
 use crate::client::error::Error;
 use crate::jobs::access::{By, KeyChange, NewToken, Role, TokenId};
-use crate::jobs::bulk::RetryMode;
+use crate::jobs::bulk::{RetryMode, UpdateTarget};
 use crate::jobs::job::correction::Correction;
+use crate::jobs::job::signals::SendRequest;
 use crate::jobs::options::Options;
 use crate::sim::actors::calls::Calling;
 use crate::sim::actors::resources::with_slots_and_needs;
@@ -116,16 +117,11 @@ impl Users<'_> {
             1 => Request::retrying(ids),
             2 => Request::RetryJobs { ids, mode: RetryMode::RESTART },
             3 => Request::RunNow { ids },
-            4 => Request::SendSignal {
-                id,
-                name: "approval".into(),
-                value: "yes".into(),
-                json: false,
-            },
+            4 => Request::SendSignal(Box::new(SendRequest::text(id, "approval", "yes"))),
             _ => {
                 let options =
                     Box::new(Correction { timeout_ms: Some(60_000), ..Correction::default() });
-                Request::UpdateJobs { ids, options, for_retry: false }
+                Request::UpdateJobs { ids, options, target: UpdateTarget::Pending }
             }
         };
         let (name, result) = (request.name(), self.call_as(user, request)?);

@@ -5,7 +5,7 @@
 
 use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::job::Status;
-use crate::jobs::job::signals::{SendOptions, WaitRequest};
+use crate::jobs::job::signals::{SendOptions, SendRequest, WaitRequest};
 use crate::jobs::options::Options;
 use crate::queue::machine::Machine;
 use crate::sim::faults::FaultAction;
@@ -45,7 +45,7 @@ fn lose_attempts_beside_waits(scenario: &mut Scenario) -> Result<(), Violation> 
     let fence = scenario.world.leader_machine().and_then(running_fence);
     let fence = fence.ok_or("the job has stopped; expected it to run")?;
     let has_ended = |machine: &Machine| running_fence(machine) != Some(fence);
-    let wait = Request::waiting(WaitRequest::new((id, fence), SIGNAL, 5000, 1), None);
+    let wait = Request::Wait(Box::new(WaitRequest::new((id, fence), SIGNAL, 5000, 1)), None);
     let response = scenario.call_leader(wait);
     // The guard fails some starts, and the wait of an attempt that has ended is rightly rejected.
     if !scenario.world.leader_machine().is_some_and(has_ended) {
@@ -97,33 +97,38 @@ fn random_request(
             let (replace, round) = (rng.u32(0..8) == 0, *rng.choice(&ROUNDS)?);
             let wait = (!replace && rng.u32(0..4) == 0).then(|| round.into());
             let options = SendOptions { key, replace, wait };
-            Request::sending_signal(id, name.into(), value.into(), false, options).ok()?
+            Request::sending_signal(SendRequest { options, ..SendRequest::text(id, name, value) })
+                .ok()?
         }
         14..16 => {
             let last = |id: &JobId| Some((*id, machine.replaceable_value(machine.job(*id)?)?));
             let (id, last) = jobs.iter().find_map(last)?;
-            let (name, value) = (last.signal_name().into(), rng.choice(["no", "maybe"])?.into());
-            Request::ReplaceSignal { id, name, value, json: false, key: last.key }
+            let send = SendRequest::text(id, last.signal_name(), rng.choice(["no", "maybe"])?);
+            let options = SendOptions { key: last.key, replace: true, wait: None };
+            Request::SendSignal(Box::new(SendRequest { options, ..send }))
         }
         _ => {
             let mut known = jobs.iter().rev().filter_map(|id| machine.job(*id));
             let job = known.find(|job| job.status == Status::Running)?;
             let round =
                 rng.choice(ROUNDS).filter(|_| is_conversation || name == SIGNAL && rng.bool());
-            Request::WaitForSignal(Box::new(WaitRequest {
-                job: job.id,
-                fence: job.fence()?,
-                name: round.unwrap_or(name).into(),
-                signal: round.map(|_| name.into()),
-                timeout_ms: rng.choice(if is_conversation {
-                    [0, 0, 0, 30, 150]
-                } else {
-                    [0, 30, 150, 600, 1500]
-                })?,
-                sleep: name == SLEEP,
-                stop: rng.u32(0..4) == 0,
-                call: rng.u64(1..3),
-            }))
+            Request::Wait(
+                Box::new(WaitRequest {
+                    job: job.id,
+                    fence: job.fence()?,
+                    name: round.unwrap_or(name).into(),
+                    signal: round.map(|_| name.into()),
+                    timeout_ms: rng.choice(if is_conversation {
+                        [0, 0, 0, 30, 150]
+                    } else {
+                        [0, 30, 150, 600, 1500]
+                    })?,
+                    sleep: name == SLEEP,
+                    stop: rng.u32(0..4) == 0,
+                    call: rng.u64(1..3),
+                }),
+                None,
+            )
         }
     })
 }

@@ -8,7 +8,7 @@ use serde::de::{Error, IgnoredAny};
 use crate::format::fields::{deserialize_from_str, deserialize_or_default};
 use crate::format::number::Number;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
-use crate::jobs::job::signals::{SendOptions, WaitRequest};
+use crate::jobs::job::signals::{SendOptions, SendRequest, WaitRequest};
 use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
 use crate::web::api::json_payloads::raw_member_value;
@@ -72,8 +72,11 @@ pub(super) async fn send(call: Call, body: SendBody) -> Result<Json<SignalReceip
     call.query.end()?;
     let options =
         SendOptions { key: body.key, replace: body.replace.unwrap_or_default(), wait: None };
-    let request = Request::sending_signal(id, body.name, body.value, true, options)
-        .map_err(Refusal::invalid)?;
+    let request = Request::sending_signal(SendRequest {
+        options,
+        ..SendRequest::json(id, &body.name, body.value)
+    })
+    .map_err(Refusal::invalid)?;
     let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
     Ok(Json::new(&SignalReceiptShape::from(receipt)))
 }
@@ -131,7 +134,8 @@ pub(super) async fn wait_for_signal(
     if body.child.is_some() && (wait.sleep || wait.signal.is_some()) {
         return Err(Refusal::invalid("a wait for a `child` cannot have `sleep` or `signal`"));
     }
-    let Reply::WaitState(signal) = call.ask(Request::waiting(wait, body.child)).await? else {
+    let Reply::WaitState(signal) = call.ask(Request::Wait(Box::new(wait), body.child)).await?
+    else {
         return Err(misplaced());
     };
     Ok(Json::new(&SignalShape::with_value(&signal)))

@@ -7,9 +7,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use rustix::process::{Pid, test_kill_process_group};
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER, Verdict, exit_code_error};
+use crate::jobs::options::Setup;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::output_limit;
 use crate::phrases::{KILLED_BY, TIMED_OUT};

@@ -74,7 +74,8 @@ fn adoption_reply() -> Result<Reply, Error> {
 /// Steps the worker, and returns its next registration with the fences that it keeps.
 fn step_until_registration(worker: &mut Supervisor, now: Moment) -> (CallTag, Vec<Fence>) {
     let found = worker.step(now).into_iter().find_map(|action| {
-        let Action::Call { tag, request: Request::RegisterProcess(_, process), .. } = action else {
+        let Action::Call { tag, request: Request::RegisterWorker(_, Some(process)), .. } = action
+        else {
             return None;
         };
         Some((tag, process.kept.iter().map(|(_, fence)| *fence).collect()))
@@ -305,7 +306,7 @@ fn account_fault_is_reported_without_pausing_the_worker() {
     for action in worker.step(now) {
         let Action::Call { request, .. } = action else { continue };
         assert!(!matches!(request, Request::Heartbeat { draining: true, .. }));
-        if let Request::ReportAttempts(reports) = request {
+        if let Request::BatchUpdateJobStatus(reports) = request {
             steps.extend(reports.iter().map(|it| it.next));
         }
     }

@@ -253,7 +253,7 @@ fn update(number: u64, fence: Fence, completed: bool) -> StatusUpdate {
 /// One command of every kind, ordered so that each has an effect.
 fn commands() -> Vec<(&'static str, Command)> {
     let words = |words: &[&str]| Body::Command(words.iter().map(ToString::to_string).collect());
-    let start = Incarnation(7);
+    let (start, failure) = (Incarnation(7), update(4, Fence::new(Index(5), 3), false));
     let register = |name: &str, serves| Registration {
         worker: worker(name),
         incarnation: start,
@@ -288,8 +288,8 @@ fn commands() -> Vec<(&'static str, Command)> {
                 job(5, "default", words(&["sleep", "1"])),
             ]),
         ),
-        ("register", Command::RegisterWorker(register("node-1", Serves::Commands))),
-        ("register-of-payloads", Command::RegisterWorker(register("mailer", serves))),
+        ("register", Command::RegisterWorker(register("node-1", Serves::Commands), None)),
+        ("register-of-payloads", Command::RegisterWorker(register("mailer", serves), None)),
         (
             "assign",
             Command::AssignJob(vec![
@@ -300,7 +300,7 @@ fn commands() -> Vec<(&'static str, Command)> {
             ]),
         ),
         ("update", Command::UpdateJobStatus(update(1, Fence::new(Index(5), 0), true))),
-        ("updates", Command::BatchUpdateJobStatus(vec![update(4, Fence::new(Index(5), 3), false)])),
+        ("updates", Command::BatchUpdateJobStatus(vec![failure.into()])),
         ("cancel", Command::CancelJob(vec![id(5), id(99)])),
         (
             "release",
@@ -321,10 +321,13 @@ fn commands() -> Vec<(&'static str, Command)> {
         ),
         (
             "submit-together",
-            Command::SubmitAtomic(vec![
-                job(8, "default", words(&["true"])),
-                job(9, "mail", Body::Payload(Bytes::from_static(b"\0\xff"))),
-            ]),
+            Command::SubmitAtomic(
+                vec![
+                    job(8, "default", words(&["true"])),
+                    job(9, "mail", Body::Payload(Bytes::from_static(b"\0\xff"))),
+                ],
+                None,
+            ),
         ),
         ("queue-limit", change(QueueChange::Limit(Some(1)))),
         ("queue-rate", change(QueueChange::Rate(Some(Rate { count: 1, per_ms: 60_000 })))),
@@ -332,7 +335,7 @@ fn commands() -> Vec<(&'static str, Command)> {
         ("queue-retain", change(QueueChange::Retain(Some(retain)))),
         ("tick", Command::Tick),
         ("assign-of-a-rated-queue", Command::AssignJob(vec![pair(7, "node-1")])),
-        ("retry", Command::RetryJob(vec![id(4), id(1)])),
+        ("retry", Command::retrying(vec![id(4), id(1)])),
         ("purge", Command::PurgeJob(vec![id(98)])),
         ("worker-quiet", Command::ChangeWorker(worker("node-1"), Intake::Quiet)),
         (

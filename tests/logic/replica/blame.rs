@@ -20,7 +20,7 @@ fn start(world: &mut World, incarnation: u64) {
         gave_up: None,
         tags: Tags::default(),
     };
-    world.turn(vec![world.ask(0, Request::RegisterWorker(registration))]);
+    world.turn(vec![world.ask(0, Request::RegisterWorker(registration, None))]);
     let beat = Request::Heartbeat { worker, incarnation, draining: false, held: Vec::new() };
     world.turn(vec![world.ask(0, beat)]);
     world.turns(2);
@@ -94,7 +94,7 @@ fn rejected_registration_releases_no_jobs() {
         gave_up: None,
         tags: Tags::default(),
     };
-    world.turn(vec![world.ask(0, Request::RegisterWorker(refused))]);
+    world.turn(vec![world.ask(0, Request::RegisterWorker(refused, None))]);
     world.turns(2);
     assert_eq!(world.job(job(2).id), before);
 }

@@ -1,5 +1,6 @@
 //! When the cluster level rises above the floor.
 
+use raftq::jobs::bulk::RedoMode;
 use raftq::raft::configuration::encode;
 
 use super::*;
@@ -92,7 +93,7 @@ fn feature_level_does_not_rise_until_its_hold_is_released() {
 #[test]
 fn request_of_a_higher_level_is_rejected_until_the_level_rises() {
     let mut world = leader(&[(2, Level::NEWEST), (3, Level::NEWEST)]);
-    let redo = Request::RedoJobs { ids: Vec::new(), name: "*".into(), dry_run: false };
+    let redo = Request::RedoJobs { ids: Vec::new(), name: "*".into(), mode: RedoMode::Apply };
     let last = world.replica.raft().last_index();
     world.turn(vec![world.ask(8, redo.clone())]);
     let responses = world.responses(8);

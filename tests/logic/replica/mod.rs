@@ -262,7 +262,7 @@ impl World {
             gave_up: None,
             tags: Tags::default(),
         };
-        self.turn(vec![self.ask(0, Request::RegisterWorker(registration))]);
+        self.turn(vec![self.ask(0, Request::RegisterWorker(registration, None))]);
         self.turn(vec![self.heartbeat(0)]);
         self.turns(2);
         self.answers.clear();
@@ -699,7 +699,7 @@ fn long_poll_of_an_old_incarnation_ends_when_the_new_one_gets_a_job() {
         tags,
     };
     world.turn(vec![world.ask(1, reserve(old))]);
-    world.turn(vec![world.ask(2, Request::RegisterWorker(anew))]);
+    world.turn(vec![world.ask(2, Request::RegisterWorker(anew, None))]);
     assert_eq!(world.responses(1), [], "there is nothing to tell it yet");
     world.turn(vec![world.ask(3, Request::SubmitJob(job(1)))]);
     world.turns(5);
@@ -725,7 +725,7 @@ fn stale_registration_returns_the_current_incarnation() {
         gave_up,
         tags: Tags::default(),
     };
-    world.turn(vec![world.ask(7, Request::RegisterWorker(below))]);
+    world.turn(vec![world.ask(7, Request::RegisterWorker(below, None))]);
     world.turns(2);
     let heard = world.responses(7);
     let [Reply::Refused(refusal)] = heard.as_slice() else { panic!("{heard:?}") };
@@ -754,7 +754,7 @@ fn registration_is_rejected_if_the_worker_is_declared_lost_meanwhile() {
         gave_up,
         tags: Tags::default(),
     };
-    world.turn(vec![world.ask(7, Request::RegisterWorker(again))]);
+    world.turn(vec![world.ask(7, Request::RegisterWorker(again, None))]);
     world.turns(110);
     assert_eq!(world.responses(7), [], "its own disk does not have it");
     world.disk_stalls = false;
@@ -860,7 +860,8 @@ fn long_replay_expires_no_workers() {
         gave_up: None,
         tags: Tags::default(),
     };
-    let registers = Stamped { now: Millis(1), command: Command::RegisterWorker(registration) };
+    let registers =
+        Stamped { now: Millis(1), command: Command::RegisterWorker(registration, None) };
     let entry = |index| Entry {
         index: Index(index),
         term: Term(1),

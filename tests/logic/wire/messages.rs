@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use raftq::jobs::bulk::UpdateTarget;
 use raftq::jobs::command::{Release, StatusUpdate};
 use raftq::jobs::job::attempt::{Attempt, JobDetails};
 use raftq::jobs::job::{Body, JobView, NewJob, Serves, Status, Verdict};
@@ -105,7 +106,7 @@ proptest! {
         let (job_bytes, update_bytes) = (job_bytes_max(&job), update_bytes_max(&update));
         prop_assert!(one(Request::SubmitBatch(vec![job])) - empty <= job_bytes);
         let empty = one(Request::BatchUpdateJobStatus(Vec::new()));
-        prop_assert!(one(Request::BatchUpdateJobStatus(vec![update])) - empty <= update_bytes);
+        prop_assert!(one(Request::BatchUpdateJobStatus(vec![update.into()])) - empty <= update_bytes);
     }
 }
 
@@ -271,7 +272,7 @@ fn lists_are_accepted_at_their_limit_and_rejected_above() {
             layout: Layout::NONE,
         },
     };
-    let updates = |count| Request::BatchUpdateJobStatus(vec![update.clone(); count]);
+    let updates = |count| Request::BatchUpdateJobStatus(vec![update.clone().into(); count]);
     let wait = |count| Request::WaitJobs { ids: ids(count), wait_ms: 0 };
     let release = |count| {
         Request::ReleaseJobs(Release {
@@ -284,7 +285,7 @@ fn lists_are_accepted_at_their_limit_and_rejected_above() {
     let correct = |count| Request::UpdateJobs {
         ids: ids(count),
         options: serde_json::from_str(r#"{"priority": 1}"#).unwrap(),
-        for_retry: false,
+        target: UpdateTarget::Pending,
     };
     let bounds: [(&dyn Fn(usize) -> Request, usize); 7] = [
         (&correct, BATCH_JOBS_MAX),

@@ -100,7 +100,6 @@ fn spec_has_hex_only_in_frame_and_preamble_blocks() {
 #[test]
 #[expect(clippy::too_many_lines, reason = "one row per limit")]
 fn documented_limits_match_the_constants() {
-    use raftq::jobs::command_setup;
     use raftq::jobs::queue_rules;
     use raftq::jobs::text_search;
     use raftq::jobs::{access, change, cron, cron_spec, intake, job, options};
@@ -114,11 +113,11 @@ fn documented_limits_match_the_constants() {
 
     let code: Vec<(&str, u64)> = vec![
         ("PREAMBLE_BYTES", PREAMBLE.len() as u64),
-        ("CHDIR_BYTES_MAX", command_setup::CHDIR_BYTES_MAX as u64),
-        ("ENV_COUNT_MAX", command_setup::ENV_COUNT_MAX as u64),
-        ("ENV_BYTES_MAX", command_setup::ENV_BYTES_MAX as u64),
-        ("STDIN_BYTES_MAX", command_setup::STDIN_BYTES_MAX as u64),
-        ("KILL_AFTER_MS_MAX", command_setup::KILL_AFTER_MS_MAX),
+        ("CHDIR_BYTES_MAX", options::CHDIR_BYTES_MAX as u64),
+        ("ENV_COUNT_MAX", options::ENV_COUNT_MAX as u64),
+        ("ENV_BYTES_MAX", options::ENV_BYTES_MAX as u64),
+        ("STDIN_BYTES_MAX", options::STDIN_BYTES_MAX as u64),
+        ("KILL_AFTER_MS_MAX", options::KILL_AFTER_MS_MAX),
         ("HEADER_BYTES", HEADER_BYTES as u64),
         ("BODY_BYTES_MAX", BODY_BYTES_MAX as u64),
         ("HELLO_BYTES_MAX", frame::HELLO_BYTES_MAX as u64),

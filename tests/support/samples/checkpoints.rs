@@ -1,7 +1,7 @@
 //! Sample messages about checkpoints, corrections and workflows.
 
 use bytes::Bytes;
-use raftq::jobs::bulk::RetryMode;
+use raftq::jobs::bulk::{RedoMode, RetryMode, UpdateTarget};
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
@@ -59,9 +59,9 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
         "fence": fence, "operation": "save", "name": "card", "next": "invoice", "error": "declined",
     });
     let failure = Request::WriteFailure(private(Write { job: id, value: "{}".into(), rest: keys }));
-    let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into(), dry_run: false };
+    let redo = Request::RedoJobs { ids: vec![id], name: "row-*".into(), mode: RedoMode::Apply };
     let options = private(json!({"priority": 9, "need": {"gpu": 2}}));
-    let update = Request::UpdateJobs { ids: vec![id], options, for_retry: false };
+    let update = Request::UpdateJobs { ids: vec![id], options, target: UpdateTarget::Pending };
     let workflow = Reply::Workflow(private(Workflow { id, unfinished: [id], rest }));
     vec![
         ("WRITE_CHECKPOINT", 78, Any::Request(write)),

@@ -875,14 +875,17 @@ fn workers() -> Vec<(&'static str, u32, Any)> {
         (
             "REGISTER_WORKER",
             20,
-            Any::Request(Request::RegisterWorker(Registration {
-                worker: worker(),
-                incarnation,
-                slots: 8,
-                serves: Serves::Payloads(vec![mail()]),
-                gave_up: Some(Incarnation(incarnation.0 - 2_000_000)),
-                tags: Tags::default(),
-            })),
+            Any::Request(Request::RegisterWorker(
+                Registration {
+                    worker: worker(),
+                    incarnation,
+                    slots: 8,
+                    serves: Serves::Payloads(vec![mail()]),
+                    gave_up: Some(Incarnation(incarnation.0 - 2_000_000)),
+                    tags: Tags::default(),
+                },
+                None,
+            )),
         ),
         ("REGISTERED", 20, Any::Reply(Reply::Registered)),
         (
@@ -939,7 +942,10 @@ fn workers() -> Vec<(&'static str, u32, Any)> {
         (
             "BATCH_UPDATE_JOB_STATUS",
             24,
-            Any::Request(Request::BatchUpdateJobStatus(vec![update(true), update(false)])),
+            Any::Request(Request::BatchUpdateJobStatus(vec![
+                update(true).into(),
+                update(false).into(),
+            ])),
         ),
         (
             "RELEASE_JOBS",

@@ -5,6 +5,7 @@ use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::jobs::declarations::{DeclarationReport, Declarations, DeclareMode};
 use raftq::jobs::filter::{Filter, Order};
 use raftq::jobs::job::Body;
+use raftq::jobs::job::signals::{SendOptions, SendRequest};
 use raftq::types::{Fence, JobId};
 use raftq::wire::message::{Reply, Request};
 use serde::Serialize;
@@ -61,14 +62,9 @@ struct ChildResult {
 
 pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
     let rest = json!({"fence": 53_248, "name": "approval", "timeout_ms": 60_000});
-    let wait = Request::WaitForSignal(private(Wait { job: job(), rest }));
+    let wait = Request::Wait(private(Wait { job: job(), rest }), None);
     let state = json!({"name": "approval", "state": "open", "until_ms": 1_730_000_060_000_u64});
-    let send = Request::SendSignal {
-        id: job(),
-        name: "approval".into(),
-        value: "true".into(),
-        json: true,
-    };
+    let send = Request::SendSignal(SendRequest::json(job(), "approval", "true").into());
     let receipt = json!({"status": "pending", "duplicate": false});
     let owners = json!({"enabled": true, "caller": "alice", "is_admin": false});
     let list = list_by_submission(Filter { owner: Some(private("alice")), ..Filter::default() });
@@ -92,23 +88,22 @@ pub(super) fn samples() -> Vec<(&'static str, u32, Any)> {
 
 fn signal_queues() -> Vec<(&'static str, u32, Any)> {
     let rest = json!({"fence": 53_248, "name": "turn-2", "timeout_ms": 60_000, "signal": "say"});
-    let wait = Request::WaitForSignal(private(Wait { job: job(), rest }));
-    let (id, name, key) = (job(), String::from("say"), String::from("event-7"));
-    let keyed = Request::SendKeyedSignal {
-        id,
-        name: name.clone(),
-        value: "1".into(),
-        json: true,
-        key: key.clone(),
+    let wait = Request::Wait(private(Wait { job: job(), rest }), None);
+    let send = |value, options| {
+        Request::SendSignal(
+            SendRequest { options, ..SendRequest::json(job(), "say", value) }.into(),
+        )
     };
-    let replace =
-        Request::ReplaceSignal { id, name, value: "2".into(), json: true, key: Some(key) };
+    let keyed = SendOptions { key: Some("event-7".into()), ..SendOptions::default() };
+    let replace = send("2", SendOptions { replace: true, ..keyed.clone() });
+    let keyed = send("1", keyed);
     let list = list_by_submission(Filter {
         wait: Some(private(json!({"kind": "signal", "signal": "say"}))),
         ..Filter::default()
     });
     let page = json!({"jobs": [], "counts": {"waiting": 3, "sleeping": 1}});
-    let note = Request::NoteWaitError { job: id, fence: Fence(53_248), error: "used twice".into() };
+    let note =
+        Request::NoteWaitError { job: job(), fence: Fence(53_248), error: "used twice".into() };
     vec![
         ("WAIT_FOR_NEXT_SIGNAL", 106, Any::Request(wait)),
         ("SEND_KEYED_SIGNAL", 107, Any::Request(keyed)),
@@ -124,14 +119,9 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
         ids: vec![job()],
         mode: RetryMode { ignores_after: false, keeps: KeptProgress::StepsAndWaits },
     };
-    let answer = Request::AnswerWait {
-        id: job(),
-        name: "say".into(),
-        value: "true".into(),
-        json: true,
-        key: None,
-        wait: "turn-2".into(),
-    };
+    let mut answer = SendRequest::json(job(), "say", "true");
+    answer.options.wait = Some("turn-2".into());
+    let answer = Request::SendSignal(answer.into());
     let digests = Bytes::from_static(&[0xd1; 8]);
     let call = Call {
         job: job(),
@@ -144,15 +134,8 @@ fn retries_and_answers() -> Vec<(&'static str, u32, Any)> {
     let result = ChildResult { id: JobId([0x0c; 16]), status: "completed", result: "7".into() };
     let page =
         Calls { calls: [CallResults { name: "label", digests, from: 0, results: [result] }] };
-    let child = Request::WaitForChild {
-        job: job(),
-        fence: Fence(53_248),
-        name: "label".into(),
-        timeout_ms: 60_000,
-        stop: false,
-        call: 0,
-        child: JobId([0x0c; 16]),
-    };
+    let rest = json!({"fence": 53_248, "name": "label", "timeout_ms": 60_000});
+    let child = Request::Wait(private(Wait { job: job(), rest }), Some(JobId([0x0c; 16])));
     let declared = Box::new(Declarations { limit: Some(2), ..Declarations::default() });
     let declare =
         Request::Declare { queue: "mail".parse().unwrap(), mode: DeclareMode::Check, declared };

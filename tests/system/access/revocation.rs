@@ -95,14 +95,17 @@ fn the_worker_of_a_removed_node_gets_no_more_jobs() {
         };
         tunnels.iter().filter_map(at).any(|code| code.is_none())
     };
-    let register = Request::RegisterWorker(Registration {
-        worker: worker.clone(),
-        incarnation,
-        slots: 4,
-        serves: Serves::Commands,
-        tags: Tags::default(),
-        gave_up: None,
-    });
+    let register = Request::RegisterWorker(
+        Registration {
+            worker: worker.clone(),
+            incarnation,
+            slots: 4,
+            serves: Serves::Commands,
+            tags: Tags::default(),
+            gave_up: None,
+        },
+        None,
+    );
     let heartbeat = Request::Heartbeat {
         worker: worker.clone(),
         incarnation,

@@ -8,6 +8,9 @@ use std::{env, fs};
 
 use clap::{Command, CommandFactory};
 use raftq::cli::CommandLine;
+use raftq::format::job_options::{FLAGS, Flag};
+use raftq::jobs::options::{Property, Setup};
+use serde_json::json;
 
 use crate::support::harness::Cluster;
 use crate::support::http;
@@ -30,12 +33,28 @@ const JOB_METRICS: &str = "\
 ";
 
 fn assert_current(name: &str, page: &str) {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs").join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
     if env::var_os("RAFTQ_UPDATE_DOCS").is_some() {
         fs::write(&path, page).unwrap();
     }
     let update = "RAFTQ_UPDATE_DOCS=1 cargo test --test system reference::";
     assert!(fs::read_to_string(path).is_ok_and(|old| old == page), "{name} is stale: run {update}");
+}
+
+/// The tests of the Python and Node.js packages check that they offer these options.
+#[test]
+fn list_of_options_for_the_packages_is_current() {
+    let offered = FLAGS.iter().filter(|flag| !flag.row.has(Property::NotInPackages));
+    let lines = offered.map(|Flag { row, long }| {
+        let commands_only = row.has(Property::CommandsOnly);
+        let in_setup = Setup::ROWS.contains(row);
+        let columns = json!({
+            "name": row.name, "key": long, "in_setup": in_setup, "commands_only": commands_only,
+        });
+        format!("  {columns}")
+    });
+    let text = format!("[\n{}\n]\n", Vec::from_iter(lines).join(",\n"));
+    assert_current("tests/support/options.json", &text);
 }
 
 /// Appends the help of a command and its subcommands, without the global options.
@@ -55,7 +74,7 @@ fn command_line_reference_is_current() {
     let mut page = format!("# Command line reference\n\n{GENERATED}\n\n");
     page += "This page has the same text as `--help`. Every subcommand also accepts the global options.\n";
     describe(&CommandLine::command(), "raftq", &mut page);
-    assert_current("cli.md", &page);
+    assert_current("docs/cli.md", &page);
 }
 
 #[test]
@@ -84,5 +103,5 @@ fn metrics_reference_is_current() {
          | metric | type | meaning |\n|---|---|---|\n{}\n{JOB_METRICS}",
         rows.concat()
     );
-    assert_current("metrics.md", &page);
+    assert_current("docs/metrics.md", &page);
 }

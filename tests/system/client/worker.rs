@@ -95,7 +95,7 @@ impl World {
 
     fn answer(&self, line: &ScriptedConnection, corr: u32, request: Request) {
         let reply = match request {
-            Request::RegisterProcess(registration, _) => self.change(|known| {
+            Request::RegisterWorker(registration, Some(_)) => self.change(|known| {
                 // A busy worker repeats its registration, to ask for long leases.
                 if known.registrations.last() != Some(&registration) {
                     known.registrations.push(registration);
@@ -124,7 +124,7 @@ impl World {
                     known.reports_lost = known.reports_lost.saturating_sub(1);
                     lost
                 });
-                let results = updates.iter().map(|update| self.update(update)).collect();
+                let results = updates.iter().map(|it| self.update(&it.update)).collect();
                 if lost {
                     line.close();
                     return;

@@ -115,14 +115,17 @@ fn leader_enforces_job_timeouts_and_why_reports_draining_workers() {
     let call =
         |request| client.call(request, CallOptions::timeout(Duration::from_secs(10))).unwrap();
     let (worker, incarnation) = (WorkerId::new("h").unwrap(), Incarnation(1));
-    call(Request::RegisterWorker(Registration {
-        worker: worker.clone(),
-        incarnation,
-        slots: 1,
-        serves: Serves::Payloads(vec![QueueName::new("h").unwrap()]),
-        tags: Tags::default(),
-        gave_up: None,
-    }));
+    call(Request::RegisterWorker(
+        Registration {
+            worker: worker.clone(),
+            incarnation,
+            slots: 1,
+            serves: Serves::Payloads(vec![QueueName::new("h").unwrap()]),
+            tags: Tags::default(),
+            gave_up: None,
+        },
+        None,
+    ));
     let beat = |draining| {
         call(Request::Heartbeat { worker: worker.clone(), incarnation, draining, held: Vec::new() })
     };

@@ -104,8 +104,11 @@ fn job_report_from_another_workers_token_is_rejected() {
         gave_up: None,
     };
     let start = Incarnation::first(raftq::types::Millis(1_800_000_000_000), 1).0;
-    assert_eq!(call(&own, Request::RegisterWorker(registration(start))), Ok(Reply::Registered));
-    let taken_over = call(&other, Request::RegisterWorker(registration(start + 1)));
+    assert_eq!(
+        call(&own, Request::RegisterWorker(registration(start), None)),
+        Ok(Reply::Registered)
+    );
+    let taken_over = call(&other, Request::RegisterWorker(registration(start + 1), None));
     assert_eq!(taken_over, Err(Code::PermissionDenied));
     let beat = Request::Heartbeat {
         worker: worker.clone(),

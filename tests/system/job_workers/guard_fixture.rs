@@ -7,8 +7,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 use std::time::Duration;
 
-use raftq::jobs::command_setup::Setup;
 use raftq::jobs::job::Verdict;
+use raftq::jobs::options::Setup;
 use raftq::types::{Fence, JobId, QueueName};
 use raftq::worker::clock::Moment;
 use raftq::worker::guard_protocol::{Event, Order, Start, read_frame, write_frame};

@@ -172,7 +172,7 @@ fn late_report(client: &Client, job: &JobView) -> Option<Code> {
         layout: Layout::NONE,
     };
     let update = StatusUpdate { job: job.id, fence: job.fence.unwrap(), verdict };
-    let request = Request::BatchUpdateJobStatus(vec![update]);
+    let request = Request::BatchUpdateJobStatus(vec![update.into()]);
     let reply = client.call(request, CallOptions::timeout(Duration::from_secs(20))).unwrap();
     let Reply::Updated(results) = reply else { panic!("{reply:?}") };
     results[0].as_ref().err().map(|refusal| refusal.code)

@@ -98,12 +98,12 @@ impl State {
         #[expect(clippy::wildcard_enum_match_arm, reason = "a node's worker sends nothing else")]
         match request {
             // A busy worker repeats its registration, to ask for long leases.
-            Request::RegisterProcess(registration, _)
+            Request::RegisterWorker(registration, Some(_))
                 if self.heartbeats.iter().any(|beat| beat.1 == registration.incarnation) =>
             {
                 (self.register, Reply::Registered)
             }
-            Request::RegisterProcess(registration, _) => {
+            Request::RegisterWorker(registration, Some(_)) => {
                 self.said.push(format!("register {}", registration.incarnation));
                 self.registrations.push(registration);
                 (self.register, Reply::Registered)
@@ -113,7 +113,8 @@ impl State {
                 let (term, intake, withdrawn) = (Term(1), Intake::Open, Vec::new());
                 (self.heartbeat, Reply::HeartbeatAck { term, intake, withdrawn })
             }
-            Request::BatchUpdateJobStatus(updates) => {
+            Request::BatchUpdateJobStatus(reports) => {
+                let updates: Vec<_> = reports.into_iter().map(|it| it.update).collect();
                 let judge = |update: &StatusUpdate| match self.refuse {
                     Some((fence, code)) if fence == update.fence => Err(Refusal::new(code, "no")),
                     Some(_) | None => Ok(()),

@@ -185,14 +185,10 @@ fn scoped_token_is_denied_other_queues_and_command_jobs() {
     let register = |serves| {
         let (worker, tags) = (worker(), Tags::default());
         let incarnation = Incarnation(1);
-        Request::RegisterWorker(Registration {
-            worker,
-            incarnation,
-            slots: 1,
-            serves,
-            tags,
-            gave_up: None,
-        })
+        Request::RegisterWorker(
+            Registration { worker, incarnation, slots: 1, serves, tags, gave_up: None },
+            None,
+        )
     };
     let mut client = with(&node, &serving);
     assert_eq!(refused(&mut client, &register(Serves::Payloads(vec![queue]))), None);

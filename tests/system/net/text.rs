@@ -29,8 +29,10 @@ fn machine() -> Machine {
         gave_up: None,
         tags: Tags::default(),
     };
-    let commands =
-        [Command::RegisterWorker(registration), Command::SubmitJob((0..30).map(job).collect())];
+    let commands = [
+        Command::RegisterWorker(registration, None),
+        Command::SubmitJob((0..30).map(job).collect()),
+    ];
     for (index, command) in (1..).zip(commands) {
         let _applied = machine.apply(Index(index), &Stamped { now: Millis(1000), command });
     }
@@ -290,7 +292,7 @@ fn view_with_failures() -> Look {
     });
     let mut commands = vec![(1000, Command::SubmitJob(jobs.collect()))];
     commands.extend([(2000, Command::Tick), (3000, Command::Tick), (4000, Command::Tick)]);
-    commands.push((5000, Command::RetryJob(vec![job(2).id])));
+    commands.push((5000, Command::retrying(vec![job(2).id])));
     for (index, (now, command)) in (1..).zip(commands) {
         let _applied = machine.apply(Index(index), &Stamped { now: Millis(now), command });
     }

@@ -95,7 +95,8 @@ fn worker_reregisters_after_its_killed_commands_exit() {
     assert_eq!(request_names(&protocol.poll_actions(at(10))), ["abandon", "abandon"]);
     protocol.record_release(Fence(8));
     let orders = protocol.poll_actions(at(11));
-    let Some((_, Request::RegisterWorker(anew))) = find_call(&orders, "REGISTER_WORKER") else {
+    let Some((_, Request::RegisterWorker(anew, None))) = find_call(&orders, "REGISTER_WORKER")
+    else {
         panic!("{orders:?}")
     };
     assert_eq!(anew.gave_up, Some(Incarnation(1)), "so that no attempt is used up");
@@ -188,7 +189,7 @@ fn worker_drains_before_releasing_other_jobs_after_a_guard_crash() {
     assert_eq!((release.jobs, release.leaving), (vec![(assignment(8).id, Fence(8))], false));
     assert!(matches!(
         next(Reply::Registered),
-        Request::RegisterWorker(Registration { gave_up: None, .. })
+        Request::RegisterWorker(Registration { gave_up: None, .. }, None)
     ));
 }
 

@@ -35,7 +35,8 @@ fn worker_running(runs: RunnerKind, jobs: Vec<Attempt>) -> WorkerProtocol {
 
 /// Returns the registration among the orders, with the fences that it keeps.
 fn registration(orders: &[DriverAction]) -> Option<(CallTag, Vec<u64>)> {
-    let (tag, Request::RegisterProcess(_, process)) = find_call(orders, "REGISTER_WORKER")? else {
+    let (tag, Request::RegisterWorker(_, Some(process))) = find_call(orders, "REGISTER_WORKER")?
+    else {
         panic!("the registration has no secret")
     };
     Some((tag, process.kept.iter().map(|(_, fence)| fence.0).collect()))
@@ -45,10 +46,7 @@ fn registration(orders: &[DriverAction]) -> Option<(CallTag, Vec<u64>)> {
 fn reports(orders: &[DriverAction]) -> Vec<AttemptReport> {
     let requests = calls(orders).into_iter().filter(|(tag, _)| *tag == CallTag::Report);
     let each = requests.flat_map(|(_, request)| {
-        if let Request::BatchUpdateJobStatus(updates) = request {
-            return updates.into_iter().map(Into::into).collect();
-        }
-        let Request::ReportAttempts(reports) = request else { panic!("{request:?}") };
+        let Request::BatchUpdateJobStatus(reports) = request else { panic!("{request:?}") };
         reports
     });
     each.collect()

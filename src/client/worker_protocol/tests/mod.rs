@@ -11,10 +11,10 @@ use bytes::Bytes;
 use super::*;
 use crate::client::error::Story;
 use crate::jobs::command::Registration;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::intake::Intake;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::job::{Body, Status, Verdict};
+use crate::jobs::options::Setup;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::resources::{Resources, Selection};
 use crate::types::{Incarnation, Millis, QueueName, Term};
@@ -150,7 +150,7 @@ fn worker_registers_then_reserves_and_sends_heartbeats() {
     let (tag, request) = find_call(&orders, "REGISTER_WORKER").unwrap();
     assert!(matches!(
         request,
-        Request::RegisterWorker(Registration { gave_up: None, slots: SLOTS, .. })
+        Request::RegisterWorker(Registration { gave_up: None, slots: SLOTS, .. }, None)
     ));
     assert_eq!(
         request_names(&protocol.poll_actions(at(500))),
@@ -180,7 +180,8 @@ fn worker_abandons_jobs_before_reassignment() {
     assert_eq!(protocol.wake_at(), at(2500));
     let orders = protocol.poll_actions(at(2500));
     assert_eq!(request_names(&orders), ["abandon", "abandon", "REGISTER_WORKER"]);
-    let Some((_, Request::RegisterWorker(anew))) = find_call(&orders, "REGISTER_WORKER") else {
+    let Some((_, Request::RegisterWorker(anew, None))) = find_call(&orders, "REGISTER_WORKER")
+    else {
         panic!()
     };
     let Some(Request::Heartbeat { incarnation, .. }) = former else { panic!() };
@@ -255,7 +256,7 @@ fn worker_picks_an_incarnation_above_the_registered_one() {
     let standing = Incarnation::first(Millis(1_800_000_000_000), 5);
     let no = Refusal::new(Code::FailedPrecondition, "over");
     protocol.on_response(tag, Err(rejection(Refusal { incarnation: Some(standing), ..no })), at(1));
-    let Some((_, Request::RegisterWorker(anew))) =
+    let Some((_, Request::RegisterWorker(anew, None))) =
         find_call(&protocol.poll_actions(at(100)), "REGISTER_WORKER")
     else {
         panic!("it registers again")
@@ -292,7 +293,7 @@ fn worker_reregisters_with_a_higher_incarnation_after_a_rejected_heartbeat() {
         Err(rejection(Refusal { incarnation: Some(standing), ..no })),
         at(1001),
     );
-    let Some((_, Request::RegisterWorker(anew))) =
+    let Some((_, Request::RegisterWorker(anew, None))) =
         find_call(&protocol.poll_actions(at(1100)), "REGISTER_WORKER")
     else {
         panic!("it registers anew")
@@ -361,7 +362,7 @@ fn reports_are_batched_and_retried() {
     let (second, request) =
         find_call(&protocol.poll_actions(due), "BATCH_UPDATE_JOB_STATUS").unwrap();
     let Request::BatchUpdateJobStatus(updates) = request else { panic!() };
-    let fences: Vec<u64> = updates.iter().map(|update| update.fence.0).collect();
+    let fences: Vec<u64> = updates.iter().map(|it| it.update.fence.0).collect();
     assert_eq!(fences, [1, 2, 3]);
     // One result is accepted, one is stale, and one must be resent.
     let stale = Refusal::stale_fence("n2 has it");
@@ -370,7 +371,7 @@ fn reports_are_batched_and_retried() {
     let (third, request) =
         find_call(&protocol.poll_actions(at(700)), "BATCH_UPDATE_JOB_STATUS").unwrap();
     assert!(
-        matches!(request, Request::BatchUpdateJobStatus(updates) if updates[0].fence == Fence(3))
+        matches!(request, Request::BatchUpdateJobStatus(updates) if updates[0].update.fence == Fence(3))
     );
     protocol.on_response(third, Ok(Reply::Updated(vec![Ok(())])), at(710));
     assert_eq!((protocol.finished, protocol.outbox.len()), (2, 0));
@@ -536,8 +537,10 @@ fn timeout_is_reported_when_the_handler_stops_or_after_kill_after() {
         else {
             panic!("nothing is reported: {orders:?}")
         };
-        let actual: Vec<_> =
-            updates.iter().map(|it| (it.fence, it.verdict.error.as_deref())).collect();
+        let actual: Vec<_> = updates
+            .iter()
+            .map(|it| (it.update.fence, it.update.verdict.error.as_deref()))
+            .collect();
         assert_eq!(actual, [(Fence(7), Some("timed out after 500ms"))]);
         // A late result is ignored.
         protocol.on_finished(Fence(7), success(), at(801));

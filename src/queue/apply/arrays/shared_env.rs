@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::jobs::command::{Command, Event, Outcome};
-use crate::jobs::command_setup::shared_env::{SharedEnv, SharedEnvSource, ValidVariables};
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::NewJob;
 use crate::jobs::options::Options;
+use crate::jobs::options::shared_env::{SharedEnv, SharedEnvSource, ValidVariables};
 use crate::queue::apply::entry_jobs::EntryJobs;
 use crate::queue::machine::Machine;
 use crate::types::{JobId, Level};
@@ -21,7 +21,7 @@ impl Machine {
     /// Returns the command for the valid jobs of an atomic submit.
     pub(crate) fn atomic_submit_command(&self, mut jobs: Vec<NewJob>) -> Command {
         let Some((source, shared)) = self.choose_shared_variables(&jobs) else {
-            return Command::SubmitAtomic(jobs);
+            return Command::SubmitAtomic(jobs, None);
         };
         for setup in element_options_mut(&mut jobs).filter_map(|it| it.setup.as_mut()) {
             let env = &mut Arc::make_mut(setup).env;
@@ -34,7 +34,7 @@ impl Machine {
         for options in element_options_mut(&mut jobs) {
             options.setup.take_if(|setup| !setup.has_non_default_options());
         }
-        Command::SubmitElements(jobs, source)
+        Command::SubmitAtomic(jobs, Some(source))
     }
 
     /// Returns `None` unless the jobs belong to one array, and have variables in common.

@@ -4,6 +4,7 @@
 //! then saved, and the last timeout becomes final. Only a redo or the job itself reopens either.
 //! A library saves its failures itself. `script_failures.rs` does so for scripts.
 
+use crate::jobs::bulk::RedoMode;
 use crate::jobs::checkpoints::failures::{
     FailureOperation, FailureWrite, SavedFailure, matches_redo,
 };
@@ -115,7 +116,7 @@ impl Machine {
         &mut self,
         id: JobId,
         pattern: &str,
-        dry_run: bool,
+        mode: RedoMode,
     ) -> Result<(), ChangeError> {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(ChangeError::NotFound)?;
@@ -139,7 +140,7 @@ impl Machine {
                  lists them"
             )));
         }
-        if !dry_run {
+        if mode == RedoMode::Apply {
             self.change_job(id, |job| {
                 job.forget_failures(is_step);
                 job.change_signals(|signals| signals.reopen_each(&waits));

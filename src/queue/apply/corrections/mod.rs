@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::command::ChangeError;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
@@ -14,22 +15,23 @@ use crate::queue::machine::Machine;
 use crate::types::JobId;
 
 impl Machine {
-    /// Corrects a pending job, or with `for_retry` a failed or cancelled one.
+    /// Corrects a job, if its status fits `target`.
     pub(in crate::queue) fn update_job(
         &mut self,
         id: JobId,
         correction: &Correction,
-        for_retry: bool,
+        target: UpdateTarget,
     ) -> Result<(), ChangeError> {
         let job = self.jobs.get(&id).filter(|_| !self.is_hidden_from_caller(id));
         let job = job.ok_or(ChangeError::NotFound)?;
-        let rule = match (job.status, for_retry) {
-            (Status::Pending, false) | (Status::Failed | Status::Cancelled, true) => None,
-            (_, true) => Some("only failed or cancelled jobs can be retried"),
-            (Status::Failed | Status::Cancelled, false) => {
+        let rule = match (job.status, target) {
+            (Status::Pending, UpdateTarget::Pending)
+            | (Status::Failed | Status::Cancelled, UpdateTarget::ForRetry) => None,
+            (_, UpdateTarget::ForRetry) => Some("only failed or cancelled jobs can be retried"),
+            (Status::Failed | Status::Cancelled, UpdateTarget::Pending) => {
                 Some("only a pending job can be updated; pass the options to `raftq dead retry`")
             }
-            (Status::Running | Status::Completed, false) => {
+            (Status::Running | Status::Completed, UpdateTarget::Pending) => {
                 Some("only a pending job can be updated")
             }
         };

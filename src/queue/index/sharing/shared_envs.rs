@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use crate::jobs::command_setup::shared_env::SharedEnv;
 use crate::jobs::job::Status;
+use crate::jobs::options::shared_env::SharedEnv;
 use crate::queue::digest::{Fold, Sum};
 use crate::queue::index::sorted_map::Ordered;
 use crate::queue::job::Job;

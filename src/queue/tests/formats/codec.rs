@@ -6,6 +6,7 @@ use bytes::Bytes;
 use proptest::prelude::*;
 
 use crate::jobs::access::{By, KeyChange};
+use crate::jobs::bulk::{KeptProgress, RedoMode, RetryMode};
 use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
 use crate::jobs::command::{AddCron, Command, CronFire, Limits, Registration, Release, Stamped};
 use crate::jobs::cron::{CronChange, Missed, NewCron, Placing};
@@ -62,18 +63,18 @@ fn samples() -> Vec<Stamped> {
     let body = |words: Vec<String>| NewJob { body: Body::Command(words), ..command(9) };
     let faulty = [body(vec![]), body(vec!["a\0b".into(), String::new()])];
     let serves = Serves::Payloads(vec![queue("a"), queue("b")]);
+    let reports = [update(1, Fence(1), true), update(2, Fence(2), false)];
+    let successor =
+        Registration { gave_up: Some(Incarnation(6)), ..registration("w", 7, 4, serves) };
     [
         Command::SubmitJob(vec![command(1), payload(2, "mail", b"\0\xffx")]),
         Command::SubmitJob(faulty.into()),
         Command::SubmitJob(vec![]),
         Command::AssignJob(vec![pair(1, "node-1", u64::MAX), pair(2, "w", 0)]),
-        Command::RegisterWorker(registration("w", 7, 4, Serves::Commands)),
-        Command::RegisterWorker(Registration {
-            gave_up: Some(Incarnation(6)),
-            ..registration("w", 7, 4, serves)
-        }),
+        Command::RegisterWorker(registration("w", 7, 4, Serves::Commands), None),
+        Command::RegisterWorker(successor, None),
         Command::UpdateJobStatus(update(1, Fence(4097), false)),
-        Command::BatchUpdateJobStatus(vec![update(1, Fence(1), true), update(2, Fence(2), false)]),
+        Command::BatchUpdateJobStatus(reports.map(Into::into).into()),
         Command::CancelJob(vec![id(1), id(2)]),
         Command::ReleaseJob(Release {
             worker: worker("w"),
@@ -91,7 +92,7 @@ fn samples() -> Vec<Stamped> {
             queue("mail"),
             QueueChange::Retain(Some(Retain { dead_count: Some(4), ..Retain::default() })),
         ),
-        Command::RetryJob(vec![id(1)]),
+        Command::retrying(vec![id(1)]),
         Command::CloseBatch(id(1)),
         Command::PurgeJob(vec![id(1), id(2)]),
         Command::ChangeWorker(worker("w"), Intake::Open),
@@ -108,12 +109,11 @@ fn samples() -> Vec<Stamped> {
             job_with_retries(3, 3),
             job_with_retries(4, 4),
         ]),
-        Command::SubmitAtomic(vec![
-            job_with_retries(1, 3),
-            payload(2, "mail", b"x"),
-            job_with_retries(3, 3),
-        ]),
-        Command::SubmitAtomic(vec![]),
+        Command::SubmitAtomic(
+            vec![job_with_retries(1, 3), payload(2, "mail", b"x"), job_with_retries(3, 3)],
+            None,
+        ),
+        Command::SubmitAtomic(vec![], None),
         add_cron(NewCron { options: job_with_retries(1, 3).options, ..cron("c", Missed::Once) }),
         add_cron(NewCron {
             body: Body::Payload(Bytes::from_static(b"\0\xff")),
@@ -127,7 +127,10 @@ fn samples() -> Vec<Stamped> {
         Command::ChangeKeys(KeyChange::Add(Box::new(token("k7qm2xpa")))),
         Command::ChangeKeys(KeyChange::Revoke(token("k7qm2xpa").id)),
         Command::ChangeKeys(KeyChange::Required(true)),
-        Command::RetryJobKeepingWaits(vec![id(1)], true),
+        Command::RetryJob(
+            vec![id(1)],
+            RetryMode { keeps: KeptProgress::StepsAndWaits, ignores_after: true },
+        ),
         Command::WriteFailure(Box::new(FailureWrite {
             next: "invoice".into(),
             exit_code: Some(3),
@@ -146,12 +149,12 @@ fn samples() -> Vec<Stamped> {
             }),
         ),
         Command::RecordDeclarations(queue("q"), vec![1, u64::MAX]),
-        Command::RedoJobs(vec![id(1)], "row-*".into(), true),
-        Command::WaitForChild(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), id(2)),
+        Command::RedoJobs(vec![id(1)], "row-*".into(), RedoMode::DryRun),
+        Command::Wait(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), Some(id(2))),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),
         on_behalf_of(
             Some("k7qm2xpa"),
-            Command::RegisterWorker(registration("w", 7, 4, Serves::Commands)),
+            Command::RegisterWorker(registration("w", 7, 4, Serves::Commands), None),
         ),
     ]
     .map(stamped)
@@ -209,6 +212,24 @@ fn option_and_command_encodings_are_stable() {
     let cron =
         b"\x14\x92\x96\xa1c\xaa@every 10s\xa3UTC\xa4once\xa5ticks\x81\xa7command\x91\xa4true\x05";
     assert!(bytes.ends_with(cron), "{bytes:?}");
+}
+
+#[test]
+fn each_retry_mode_has_its_own_encoding() {
+    for (keeps, ignores_after, code, last) in [
+        (KeptProgress::Steps, false, 12, 0x90),
+        (KeptProgress::Steps, true, 31, 0x90),
+        (KeptProgress::Nothing, false, 50, 0xc2),
+        (KeptProgress::Nothing, true, 50, 0xc3),
+        (KeptProgress::StepsAndWaits, false, 57, 0xc2),
+        (KeptProgress::StepsAndWaits, true, 57, 0xc3),
+    ] {
+        let command = Command::RetryJob(Vec::new(), RetryMode { ignores_after, keeps });
+        let sample = Stamped { now: Millis(1), command };
+        let bytes = encode(&sample);
+        assert_eq!((bytes[2], bytes.last()), (code, Some(&last)));
+        assert_eq!(decode(&bytes), Ok(sample));
+    }
 }
 
 #[test]

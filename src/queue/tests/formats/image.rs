@@ -365,7 +365,10 @@ fn many_minimal_jobs_round_trip() {
         index += 1;
         machine.apply(Index(index), &Stamped { now: Millis(index), command });
     };
-    apply(&mut machine, Command::RegisterWorker(registration("w", 1, 4096, Serves::Commands)));
+    apply(
+        &mut machine,
+        Command::RegisterWorker(registration("w", 1, 4096, Serves::Commands), None),
+    );
     let asks = [
         Options::default(),
         Options { retries: 1, ..Options::default() },

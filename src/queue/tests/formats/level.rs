@@ -1,9 +1,8 @@
 //! The cluster level: behaviour and encoding before and after the entry that raises it.
 
 use crate::jobs::command::{Command, Stamped, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::output_layout::{Layout, Span, Stream};
 use crate::jobs::reason::Reason;
 use crate::queue::codec;
@@ -69,7 +68,7 @@ fn exceeding_the_interruption_limit_fails_the_job_until_retried() {
     interrupt(&mut rig, 2, 1_000);
     let view = rig.view(2);
     assert_eq!(view.error.as_deref(), Some("interrupted once, but no interruption is allowed"));
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     let view = rig.view(1);
     assert_eq!((view.status, view.interrupted), (Status::Pending, 0));
 }
@@ -204,7 +203,9 @@ fn command_setup_and_output_layout_survive_the_log_and_a_snapshot() {
     let restored = restore(rig.machine.records()).unwrap();
     assert_eq!(restored, rig.machine);
     assert_eq!(restored.view(id(1)).unwrap().stdout(), "out");
-    for command in [Command::SubmitJob(vec![job]), Command::BatchUpdateJobStatus(vec![report])] {
+    for command in
+        [Command::SubmitJob(vec![job]), Command::BatchUpdateJobStatus(vec![report.into()])]
+    {
         let stamped = Stamped { now: Millis(1), command };
         assert_eq!(codec::decode(&codec::encode(&stamped)), Ok(stamped));
     }

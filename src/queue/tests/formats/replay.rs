@@ -106,14 +106,14 @@ pub(crate) fn next_command(rng: &mut Rng, machine: &Machine, numbers: &mut u64) 
             let first = *numbers + 1;
             *numbers += count;
             let jobs = (first..first + count).map(|number| job(rng, number)).collect();
-            if rng.one_in(4) { Command::SubmitAtomic(jobs) } else { Command::SubmitJob(jobs) }
+            if rng.one_in(4) { Command::SubmitAtomic(jobs, None) } else { Command::SubmitJob(jobs) }
         }
         5..=7 => Command::AssignJob(schedule(machine, &|_, _| true, &Proposed::default(), 64)),
         8 | 9 => {
             let ended = running().filter(|_| !rng.one_in(3)).collect::<Vec<_>>();
             let report =
                 |(job, fence)| StatusUpdate { job, fence, verdict: verdict(!rng.one_in(4)) };
-            Command::BatchUpdateJobStatus(ended.into_iter().map(report).collect())
+            Command::BatchUpdateJobStatus(ended.into_iter().map(report).map(Into::into).collect())
         }
         10 => {
             let name = format!("w{}", rng.below(8));
@@ -124,10 +124,10 @@ pub(crate) fn next_command(rng: &mut Rng, machine: &Machine, numbers: &mut u64) 
             let mut new = registration(&name, 1 + rng.below(100), 1 + rng.below(12) as u32, serves);
             new.tags =
                 Tags::new(tags(rng, 30).as_slice().iter().chain(tags(rng, 9).as_slice()).cloned());
-            Command::RegisterWorker(new)
+            Command::RegisterWorker(new, None)
         }
         11 => Command::CancelJob(some(rng, *numbers)),
-        12 => Command::RetryJob(some(rng, *numbers)),
+        12 => Command::retrying(some(rng, *numbers)),
         13 => Command::ChangeQueue(queue(&format!("q{}", rng.below(3))), random_queue_change(rng)),
         14 if rng.one_in(3) => Command::PurgeJob(some(rng, *numbers)),
         14 => Command::CloseBatch(id(1 + rng.below(*numbers + 1))),
@@ -139,7 +139,7 @@ pub(crate) fn next_command(rng: &mut Rng, machine: &Machine, numbers: &mut u64) 
                 jobs: running().take(3).collect(),
                 leaving: rng.one_in(2),
             }),
-            None => Command::RegisterWorker(registration("w0", 1, 8, Serves::Commands)),
+            None => Command::RegisterWorker(registration("w0", 1, 8, Serves::Commands), None),
         },
     }
 }

@@ -354,7 +354,7 @@ fn retrying_a_callback_and_its_batch_member_together_runs_the_member_first() {
         close(&mut rig, 1);
         rig.run(2, false);
         assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
-        rig.apply(Command::RetryJob(ids.into_iter().chain([3]).map(id).collect()));
+        rig.apply(Command::retrying(ids.into_iter().chain([3]).map(id).collect()));
         snapshot_round_trip(&rig.machine);
         assert_eq!(rig.scheduled_jobs(), [id(2)], "{ids:?}");
         rig.run(2, true);
@@ -372,7 +372,7 @@ fn failed_dependents_never_become_ready_and_run_in_order_after_a_retry() {
     assert_eq!([1, 2, 3].map(|it| rig.status(it)), [Status::Failed; 3]);
     let is_due = |it: &Change| it.what == What::Due;
     assert!(!rig.changes.iter().any(is_due), "{:?}", rig.changes);
-    rig.apply(Command::RetryJob([3, 2, 1].map(id).to_vec()));
+    rig.apply(Command::retrying([3, 2, 1].map(id).to_vec()));
     snapshot_round_trip(&rig.machine);
     for number in 1..=3 {
         assert_eq!(rig.scheduled_jobs(), [id(number)]);

@@ -2,15 +2,15 @@
 
 use proptest::prelude::*;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{
     Command, Limits, Outcome, Pair, RetryOutcome, StatusUpdate, SubmitOutcome,
 };
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::reason::JobReason;
 use crate::queue::tests::builders::{command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;
@@ -192,13 +192,13 @@ fn retrying_an_array_without_its_elements_is_rejected() {
     rig.submit_all([command_with(100, Options::default())]);
     rig.cancel(100);
     run(rig, 0, false);
-    let Outcome::JobsChanged(results) = rig.apply(Command::RetryJob(vec![id(100), id(ARRAY)]))
+    let Outcome::JobsChanged(results) = rig.apply(Command::retrying(vec![id(100), id(ARRAY)]))
     else {
         panic!("the request was not rejected")
     };
     assert!(matches!(results[..], [Err(_), Err(_)]), "{results:?}");
     assert_eq!([rig.status(ARRAY), rig.status(100)], [Status::Failed, Status::Cancelled]);
-    let outcome = rig.apply(Command::RetryJob(vec![id(ARRAY), element(0).id]));
+    let outcome = rig.apply(Command::retrying(vec![id(ARRAY), element(0).id]));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 2]));
 }
 
@@ -213,7 +213,7 @@ fn retrying_an_array_element_invalidates_checkpoints_of_dependents() {
     rig.apply(Command::WriteCheckpoints(vec![step]));
     rig.finish(100, false);
     assert_eq!(rig.clone().retry(100), RetryOutcome::Retried);
-    rig.apply(Command::RetryJob(vec![element(0).id]));
+    rig.apply(Command::retrying(vec![element(0).id]));
     run(rig, 0, true);
     assert_eq!(rig.status(ARRAY), Status::Completed);
     assert_eq!(rig.retry(100), RetryOutcome::Refused(Status::Failed));
@@ -260,8 +260,8 @@ proptest! {
             match step {
                 0 | 1 => run(rig, position, step == 0),
                 2 => drop(rig.apply(Command::CancelJob(ids))),
-                3 => drop(rig.apply(Command::RetryJob(ids))),
-                4 => drop(rig.apply(Command::RetryJobIgnoringAfter(vec![id(ARRAY)]))),
+                3 => drop(rig.apply(Command::retrying(ids))),
+                4 => drop(rig.apply(Command::RetryJob(vec![id(ARRAY)], RetryMode::IGNORING_AFTER))),
                 _ => drop(rig.apply(Command::CancelJob(vec![id(ARRAY)]))),
             }
             let all = [0, 1].map(|at| rig.machine.job(element(at).id).unwrap().status);

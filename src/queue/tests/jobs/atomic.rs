@@ -15,7 +15,7 @@ use crate::queue::tests::rig::Rig;
 use crate::types::Millis;
 
 fn submit_atomic(rig: &mut Rig, jobs: Vec<NewJob>) -> AtomicOutcome {
-    let Outcome::SubmittedAtomic(outcome) = rig.apply(Command::SubmitAtomic(jobs)) else {
+    let Outcome::SubmittedAtomic(outcome) = rig.apply(Command::SubmitAtomic(jobs, None)) else {
         panic!("not the outcome of jobs together")
     };
     outcome
@@ -141,7 +141,7 @@ proptest! {
             machine.assert_consistent();
             (machine, applied)
         };
-        let (after, outcome) = applied(Command::SubmitAtomic(jobs.clone()));
+        let (after, outcome) = applied(Command::SubmitAtomic(jobs.clone(), None));
         let Outcome::SubmittedAtomic(outcome) = outcome.outcome else { panic!("another outcome") };
         let (alike, each) = applied(match outcome {
             Ok(_) => Command::SubmitJob(jobs),

@@ -1,7 +1,7 @@
 //! Bulk operations, which change many jobs over several entries.
 
 use crate::jobs::access::By;
-use crate::jobs::bulk::{Action, BulkOutcome, OperationId, Rejection, RunStaged, Stage};
+use crate::jobs::bulk::{Action, BulkOutcome, OperationId, Rejection, RetryMode, RunStaged, Stage};
 use crate::jobs::command::{Command, Outcome, Pair};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::{NewJob, Status};
@@ -93,11 +93,13 @@ fn bulk_operation_over_several_entries_matches_a_single_command() {
         let steps = [
             (Action::RunNow, 300, Command::RunNow as fn(_) -> _),
             (Action::Cancel, 800, Command::CancelJob),
-            (Action::Retry, 500, Command::RetryJob),
+            (Action::Retry, 500, Command::retrying),
             (Action::Purge, 300, Command::PurgeJob),
             (Action::Cancel, 900, Command::CancelJob),
-            (Action::Retry, 850, Command::RetryJob),
-            (Action::RetryIgnoringAfter, 600, Command::RetryJobIgnoringAfter),
+            (Action::Retry, 850, Command::retrying),
+            (Action::RetryIgnoringAfter, 600, |ids| {
+                Command::RetryJob(ids, RetryMode::IGNORING_AFTER)
+            }),
         ];
         for (operation, (action, count, whole)) in (0..).zip(steps) {
             let (mut at_once, mut ids) = (stepwise.clone(), all.clone());

@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{
     Command, Event, Limits, Outcome, Pair, PurgeOutcome, RetryOutcome, SubmitOutcome,
 };
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::calls::{CallCommand, DIGEST_BYTES};
@@ -17,7 +17,7 @@ use crate::jobs::job::children::{ChildStatus, SavedCall, child_array};
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status, StatusUpdate, Verdict};
 use crate::jobs::next_step::{AttemptReport, NextStep};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::queue_rules::QueueChange;
 use crate::queue::tests::builders::{command, command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;
@@ -49,7 +49,7 @@ fn report(rig: &mut Rig, job: JobId, verdict: Verdict, next: NextStep, is_undist
     let update =
         StatusUpdate { job, fence: rig.machine.job(job).unwrap().fence().unwrap(), verdict };
     let report = AttemptReport { is_undisturbed, ..AttemptReport::new(update, next) };
-    rig.apply(Command::ReportAttempts(vec![report]));
+    rig.apply(Command::BatchUpdateJobStatus(vec![report]));
 }
 
 fn complete(rig: &mut Rig, job: JobId, output: &'static str) {
@@ -77,7 +77,7 @@ fn cancel(rig: &mut Rig, job: JobId) {
 }
 
 fn retry(rig: &mut Rig, job: JobId) -> RetryOutcome {
-    let Outcome::Retried(outcomes) = rig.apply(Command::RetryJob(vec![job])) else { panic!() };
+    let Outcome::Retried(outcomes) = rig.apply(Command::retrying(vec![job])) else { panic!() };
     outcomes[0]
 }
 
@@ -218,7 +218,7 @@ fn attempt_reads_no_result_of_a_job_that_is_not_its_child() {
     complete(&mut rig, id(2), "secret");
     assert!(start(&mut rig, root()));
     let wait = WaitRequest::new(rig.attempt(1), "other", TIMEOUT_MS, 1);
-    rig.apply(Command::WaitForChild(wait.into(), id(2)));
+    rig.apply(Command::Wait(wait.into(), Some(id(2))));
     assert_eq!(results(&rig, "other"), [""]);
 }
 
@@ -387,7 +387,7 @@ fn handled_call_runs_again_only_after_a_redo() {
     for (redoes, expected) in [(false, Status::Failed), (true, Status::Pending)] {
         fail(&mut rig, root());
         assert!(advice(&rig, card).ends_with(&format!("retry {} --redo one`", root())));
-        rig.apply(Command::RedoJobs(vec![root()], "one".into(), !redoes));
+        rig.apply(Command::RedoJobs(vec![root()], "one".into(), (!redoes).into()));
         retry(&mut rig, root());
         assert_eq!(status(&rig, card), expected);
     }
@@ -430,7 +430,7 @@ fn restart_calls_new_children() {
     cancel(&mut rig, root());
     let outcomes = vec![RetryOutcome::CallEnded(Some(old)), RetryOutcome::Retried];
     assert_eq!(
-        rig.apply(Command::RestartJob(vec![old, root()], false)),
+        rig.apply(Command::RetryJob(vec![old, root()], RetryMode::RESTART)),
         Outcome::Retried(outcomes)
     );
     assert_ne!(call_child(&mut rig, root()), old);
@@ -599,8 +599,8 @@ fn act(rig: &mut Rig, rng: &mut fastrand::Rng, job: JobId, is_calm: bool) {
     let (depth, count) = (rig.machine.ancestors_of(stored).count(), u16::from(job.0[15] % 3));
     match if is_calm { 9 } else { rng.u32(0..14) } {
         0 => cancel(rig, job),
-        1 | 2 => _ = rig.apply(Command::RetryJob(vec![job])),
-        3 if rng.bool() => _ = rig.apply(Command::RestartJob(vec![job], false)),
+        1 | 2 => _ = rig.apply(Command::retrying(vec![job])),
+        3 if rng.bool() => _ = rig.apply(Command::RetryJob(vec![job], RetryMode::RESTART)),
         3 => _ = rig.apply(Command::PurgeJob(vec![job])),
         4 if rng.u32(0..4) == 0 => rig.advance_clock(TIMEOUT_MS / 2),
         _ if rig.machine.stopping_attempts().get(job).is_some() => {

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::checkpoints::limits::{
     CHECKPOINTS_MAX, JOB_BYTES_MAX, NAME_BYTES_MAX, VALUE_BYTES_MAX,
 };
@@ -153,11 +154,12 @@ fn worker_loss_after_a_new_checkpoint_does_not_count_against_retries() {
 #[test]
 fn accepted_restart_discards_checkpoints_but_retry_keeps_them() {
     let rig = &mut rig_with_running_job(0);
-    let (restart, retried) = (Command::RestartJob(vec![id(1)], false), vec![RetryOutcome::Retried]);
+    let (restart, retried) =
+        (Command::RetryJob(vec![id(1)], RetryMode::RESTART), vec![RetryOutcome::Retried]);
     write(rig, [save_step_write(rig, "a", "1")]);
     assert_ne!(rig.apply(restart.clone()), Outcome::Retried(retried.clone()));
     fail(rig);
-    assert_eq!(rig.apply(Command::RetryJob(vec![id(1)])), Outcome::Retried(retried.clone()));
+    assert_eq!(rig.apply(Command::retrying(vec![id(1)])), Outcome::Retried(retried.clone()));
     rig.try_assign(1);
     assert_eq!(saved_checkpoints(rig), ["a=1"]);
     fail(rig);

@@ -1,9 +1,9 @@
 //! Children that a job submits itself, at level 13: links, waits, retention, repairs and rights.
 
 use crate::jobs::access::{By, KeyChange, NewToken, Role};
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::Operation;
 use crate::jobs::command::{Command, Limits, Outcome, Pair, RetryOutcome, SubmitOutcome, Untied};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::groups::GroupRuleChange;
@@ -13,7 +13,7 @@ use crate::jobs::job::signals::SignalError::Conflict;
 use crate::jobs::job::signals::{Signal, SignalError, SignalState, WaitRequest};
 use crate::jobs::job::{NewJob, Status, StatusUpdate};
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{command, command_with, id, pair, payload, verdict};
 use crate::queue::tests::jobs::signals::{
@@ -50,7 +50,7 @@ fn parent_with_child() -> Rig {
 /// Starts an attempt if none is running, and leaves it running.
 fn try_call(rig: &mut Rig, name: &str, child: JobId) -> Result<Signal, SignalError> {
     assert!(rig.status(PARENT) == Status::Running || rig.try_assign(PARENT));
-    let command = Command::WaitForChild(Box::new(request(rig, name)), child);
+    let command = Command::Wait(Box::new(request(rig, name)), Some(child));
     let Outcome::WaitState(result) = rig.apply(command) else { panic!("not a wait's outcome") };
     result.map(|signal| *signal)
 }
@@ -94,7 +94,9 @@ fn elements(count: u64, options: &Options) -> Vec<NewJob> {
 
 fn submit_array(rig: &mut Rig, elements: Vec<NewJob>) -> Result<(), SubmitOutcome> {
     let jobs = child_array(id(CHILD), id(PARENT), None, elements).unwrap();
-    let Outcome::SubmittedAtomic(result) = rig.apply(Command::SubmitAtomic(jobs)) else { panic!() };
+    let Outcome::SubmittedAtomic(result) = rig.apply(Command::SubmitAtomic(jobs, None)) else {
+        panic!()
+    };
     result.map(drop).map_err(|it| it.outcome)
 }
 
@@ -243,9 +245,12 @@ fn repaired_child_changes_the_outcome_only_after_a_plain_retry() {
         rig.run(CHILD, true);
         let ids = vec![id(PARENT)];
         rig.apply(if keeps {
-            Command::RetryJobKeepingWaits(ids, false)
+            Command::RetryJob(
+                ids,
+                RetryMode { keeps: KeptProgress::StepsAndWaits, ignores_after: false },
+            )
         } else {
-            Command::RetryJob(ids)
+            Command::retrying(ids)
         });
         assert_eq!(outcome(&mut rig), Some(expected));
     }
@@ -298,7 +303,7 @@ fn steps_to_finish_a_child(children: u64, other_parents: u64) -> u64 {
         assert!(rig.try_assign(parent));
         rig.submit(command_with(parent + 1, child_options(parent)));
         let wait = WaitRequest::new(rig.attempt(parent), CALL, TIMEOUT_MS, 1);
-        rig.apply(Command::WaitForChild(Box::new(wait), id(parent + 1)));
+        rig.apply(Command::Wait(Box::new(wait), Some(id(parent + 1))));
         rig.fail(parent, NextStep::Usual);
         assert!(rig.job(parent).is_held());
     }
@@ -329,7 +334,7 @@ fn restart_of_a_workflow_runs_no_old_descendant() {
     rig.finish(PARENT, false);
     let refused = RetryOutcome::Refused(Status::Failed);
     assert_eq!(
-        rig.apply(Command::RestartJob(vec![id(3), id(CHILD), id(PARENT)], false)),
+        rig.apply(Command::RetryJob(vec![id(3), id(CHILD), id(PARENT)], RetryMode::RESTART)),
         Outcome::PartlyRestarted(vec![refused, refused, RetryOutcome::Retried])
     );
     assert_eq!(rig.retry(CHILD), RetryOutcome::Retried);
@@ -382,7 +387,7 @@ fn child_cannot_join_an_ordered_group_of_an_ancestor_unnoticed() {
     assert!(rig.try_assign(CHILD));
     rig.submit(command_with(3, grouped(child_options(CHILD))));
     let wait = WaitRequest::new(rig.attempt(CHILD), CALL, TIMEOUT_MS, 1);
-    rig.apply(Command::WaitForChild(Box::new(wait), id(3)));
+    rig.apply(Command::Wait(Box::new(wait), Some(id(3))));
     rig.fail(CHILD, NextStep::Usual);
     assert!(rig.reason(PARENT, "deadlock").contains("a cycle of 3 jobs"));
 }

@@ -298,6 +298,7 @@ fn batched_reports_have_independent_outcomes() {
     rig.register_command_worker("w", 2);
     let one = rig.assign_one(1, "w", 1);
     let batch = vec![update(3, one, true), update(2, one, true), update(1, one, true)];
+    let batch = batch.into_iter().map(Into::into).collect();
     let Outcome::Updated(outcomes) = rig.apply(Command::BatchUpdateJobStatus(batch)) else {
         panic!()
     };

@@ -13,7 +13,7 @@ use crate::queue::tests::rig::{NONE, Rig, snapshot_round_trip};
 use crate::types::{GroupName, Level};
 
 fn update(rig: &mut Rig, number: u64, correction: Correction, for_retry: bool) -> bool {
-    let command = Command::UpdateJobs(vec![id(number)], Box::new(correction), for_retry);
+    let command = Command::UpdateJobs(vec![id(number)], Box::new(correction), for_retry.into());
     let Outcome::JobsChanged(outcomes) = rig.apply(command) else { panic!() };
     assert_ne!(outcomes, [Err(ChangeError::NotFound)]);
     outcomes == [Ok(())]

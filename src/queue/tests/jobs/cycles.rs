@@ -215,7 +215,7 @@ fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
             let found = job
                 .batch()
                 .map(|(callback, _)| (callback, naive_search(&alone.machine, callback, &after)));
-            let Outcome::Retried(mut outcomes) = alone.apply(Command::RetryJob(vec![*id])) else {
+            let Outcome::Retried(mut outcomes) = alone.apply(Command::retrying(vec![*id])) else {
                 panic!()
             };
             let outcome = outcomes.remove(0);
@@ -231,7 +231,7 @@ fn batched_retries_get_the_same_cycle_checks_as_single_ones() {
             expected.push(outcome);
         }
         assert_eq!(
-            together.apply(Command::RetryJob(ids)),
+            together.apply(Command::retrying(ids)),
             Outcome::Retried(expected),
             "seed {seed}"
         );

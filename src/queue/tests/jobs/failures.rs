@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::{RedoMode, RetryMode};
 use crate::jobs::checkpoints::failures::FailureOperation::{
     Forget, GoOn, Note, NoteParallel, OpenCursor, Save,
 };
@@ -123,7 +124,7 @@ fn fail_and_retry(rig: &mut Rig) {
 }
 
 fn redo(rig: &mut Rig, pattern: &str) -> bool {
-    let outcome = rig.apply(Command::RedoJobs(vec![id(1)], pattern.into(), false));
+    let outcome = rig.apply(Command::RedoJobs(vec![id(1)], pattern.into(), RedoMode::Apply));
     outcome == Outcome::JobsChanged(vec![Ok(())])
 }
 
@@ -412,6 +413,6 @@ fn restart_discards_saved_and_forgotten_failures() {
     script(rig, "a! b! c!");
     exit(rig, 1, NextStep::Usual);
     assert!(redo(rig, "*"));
-    rig.apply(Command::RestartJob(vec![id(1)], false));
+    rig.apply(Command::RetryJob(vec![id(1)], RetryMode::RESTART));
     assert!(rig.job(1).checkpoint_records().is_none());
 }

@@ -3,11 +3,10 @@
 use crate::jobs::command::{
     ChangeError, Command, Outcome, RetryOutcome, SubmitOutcome, UpdateOutcome,
 };
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::Status;
 use crate::jobs::next_step::{AttemptNote, NextStep, Note};
-use crate::jobs::options::{Options, RETRIES_MAX, UniqueUntil};
+use crate::jobs::options::{Options, RETRIES_MAX, Setup, UniqueUntil};
 use crate::queue::tests::builders::{id, worker};
 use crate::queue::tests::rig::{NONE, Rig};
 use crate::queue::tests::scheduler::groups::{member_with, rig, submit_to_groups};
@@ -181,7 +180,7 @@ fn manual_retry_is_rejected_while_another_job_holds_the_unique_key() {
     rig.submit(job(2));
     assert_eq!(rig.start_scheduled_jobs(), [2]);
     rig.fail(2, NextStep::RetryAfter(10));
-    let retry = || Command::RetryJob(vec![id(1)]);
+    let retry = || Command::retrying(vec![id(1)]);
     assert_eq!(rig.apply(retry()), Outcome::Retried(vec![RetryOutcome::Taken(id(2))]));
     rig.advance_clock(10);
     assert_eq!(rig.start_scheduled_jobs(), [2]);

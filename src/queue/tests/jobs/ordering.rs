@@ -1,5 +1,6 @@
 //! Order and exclusion across retries, cancels and timeouts.
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::command::{Command, Outcome, RetryOutcome, SubmitOutcome, Untied};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::intake::Extension;
@@ -112,7 +113,7 @@ fn retry_that_would_create_a_cycle_through_a_batch_is_rejected_in_either_order()
             Options { batch: Some(id(1)), ..options_after(2, AfterFailed::Fail) },
         ));
         retry(&mut rig, first);
-        let Outcome::Retried(outcomes) = rig.apply(Command::RetryJob(vec![id(second)])) else {
+        let Outcome::Retried(outcomes) = rig.apply(Command::retrying(vec![id(second)])) else {
             panic!()
         };
         assert!(matches!(outcomes[..], [RetryOutcome::Cycle(_)]), "{outcomes:?}");
@@ -129,7 +130,7 @@ fn bulk_retry_rejects_each_job_that_would_create_a_dependency_cycle() {
         rig.submit(command_with(number + 10, member));
         retry(&mut rig, number + 10);
     }
-    let outcome = rig.apply(Command::RetryJob((10..20).map(id).collect()));
+    let outcome = rig.apply(Command::retrying((10..20).map(id).collect()));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Cycle(id(1)); 10]));
 }
 
@@ -140,7 +141,7 @@ fn retrying_a_chain_with_a_purged_prerequisite_fails_it_again() {
     let mut rig = rig([command(1)].into_iter().chain(chain));
     rig.run(1, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    let outcome = rig.apply(Command::RetryJob((2..=4).map(id).collect()));
+    let outcome = rig.apply(Command::retrying((2..=4).map(id).collect()));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 3]));
     assert_eq!([2, 3, 4].map(|number| rig.status(number)), [Status::Failed; 3]);
 }
@@ -154,7 +155,7 @@ fn ignoring_prerequisites_also_skips_the_start_time() {
         if is_retried_first {
             retry(&mut rig, 2);
         }
-        rig.apply(Command::RetryJobIgnoringAfter(vec![id(2)]));
+        rig.apply(Command::RetryJob(vec![id(2)], RetryMode::IGNORING_AFTER));
         rig.run(2, true);
     }
 }
@@ -172,7 +173,7 @@ fn purged_failed_prerequisite_keeps_failing_its_dependent() {
     assert!(!rig.machine.is_known(id(1)));
     retry(&mut rig, 2);
     assert!(rig.view(2).error.unwrap().contains("--ignore-after"));
-    rig.apply(Command::RetryJobIgnoringAfter(vec![id(2)]));
+    rig.apply(Command::RetryJob(vec![id(2)], RetryMode::IGNORING_AFTER));
     rig.run(2, true);
 }
 
@@ -187,7 +188,7 @@ fn retried_job_frees_its_unique_key_if_a_purged_prerequisite_fails_it() {
     assert_eq!(rig.submit(command_with(3, unique_options())), SubmitOutcome::Created);
     rig.run(3, false);
     rig.apply(Command::PurgeJob(vec![id(1)]));
-    let outcome = rig.apply(Command::RetryJob(vec![id(2), id(3)]));
+    let outcome = rig.apply(Command::retrying(vec![id(2), id(3)]));
     assert_eq!(outcome, Outcome::Retried(vec![RetryOutcome::Retried; 2]));
     assert_eq!((rig.status(2), rig.status(3)), (Status::Failed, Status::Pending));
 }
@@ -207,7 +208,7 @@ fn purged_prerequisite_that_had_completed_does_not_block_a_retry() {
 #[test]
 fn ignoring_prerequisites_applies_to_one_retry_only() {
     let mut rig = rig([command(1), command_with(2, options_after(1, AfterFailed::Fail))]);
-    let ignore = || Command::RetryJobIgnoringAfter(vec![id(2)]);
+    let ignore = || Command::RetryJob(vec![id(2)], RetryMode::IGNORING_AFTER);
     assert_eq!(rig.apply(ignore()), Outcome::Retried(vec![RetryOutcome::Refused(Status::Pending)]));
     rig.run(1, false);
     retry(&mut rig, 2);

@@ -1,6 +1,7 @@
 //! What level 13 adds to waits: repeats of lost attempts, retries after a wake-up, retries that
 //! keep a timeout, and answers to one wait.
 
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::Operation;
 use crate::jobs::command::{Command, RetryOutcome, UpdateOutcome};
 use crate::jobs::job::signals::SignalError::{Conflict, Rejected};
@@ -305,7 +306,10 @@ fn retry_waits_again_after_a_failed_step_unless_it_keeps_waits() {
         assert_eq!(rig.job(1).wait_reopened_by_retry(), Some("go"));
     };
     fail_after_timeout(&mut rig);
-    rig.apply(Command::RetryJobKeepingWaits(vec![id(1)], false));
+    rig.apply(Command::RetryJob(
+        vec![id(1)],
+        RetryMode { keeps: KeptProgress::StepsAndWaits, ignores_after: false },
+    ));
     assert_fails(send(&mut rig, "go", "late"), Rejected);
     fail_after_timeout(&mut rig);
     // A job that alerts someone after its timeout, and then fails, relies on this.

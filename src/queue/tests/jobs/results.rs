@@ -147,7 +147,7 @@ fn failed_attempt_keeps_its_output_until_the_retry_if_the_budget_allows() {
     assert_eq!(seen(rig.view(1)), (Status::Pending, 60_000, false));
     assert_eq!(seen(rig.view(2)), (Status::Pending, 0, true));
     run(&mut rig, 1, false, "second");
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     assert_eq!(rig.view(1).output, "second");
     rig.assign_one(1, "w", 1);
     assert_eq!(seen(rig.view(1)), (Status::Running, 0, false));
@@ -266,7 +266,7 @@ fn failed_job_keeps_its_inputs_even_if_it_failed_before_level_8() {
             finish_purging(&mut rig);
             assert_eq!(rig.machine.counts().completed, kept);
             if kept > 0 {
-                rig.apply(Command::RetryJob(vec![id(1), id(3)]));
+                rig.apply(Command::retrying(vec![id(1), id(3)]));
                 run(&mut rig, 3, true, "3");
                 finish_purging(&mut rig);
                 assert_eq!(results(&rig, 1), ["5", "2", "3"]);

@@ -4,13 +4,13 @@ use std::ops::Range;
 
 use proptest::prelude::*;
 
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::command::{Command, Limits, Outcome, Pair, Stamped, StatusUpdate, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::NewJob;
 use crate::jobs::job::correction::Correction;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::codec;
 use crate::queue::tests::builders::{command_with, id, pair, verdict, worker};
 use crate::queue::tests::rig::{Rig, records};
@@ -88,11 +88,11 @@ fn updated_element_keeps_its_variables_after_the_array_is_purged() {
     rig.apply(Command::PurgeJob(vec![id(ARRAY), elements[0].id]));
     assert_eq!(rig.machine.jobs.len(), 1);
     let correction = Correction { timeout_ms: Some(9000), ..Correction::default() };
-    rig.apply(Command::UpdateJobs(element_ids(1..2), correction.into(), true));
+    rig.apply(Command::UpdateJobs(element_ids(1..2), correction.into(), UpdateTarget::ForRetry));
     rig.restore();
     assert_eq!(rig.machine.job(elements[1].id).unwrap().options().timeout_ms, Some(9000));
     assert_eq!(rig.submit(elements[1].clone()), SubmitOutcome::Known);
-    rig.apply(Command::RetryJob(element_ids(1..2)));
+    rig.apply(Command::retrying(element_ids(1..2)));
     run(&mut rig, &elements[1], true);
     rig.apply(Command::PurgeJob(element_ids(1..2)));
     assert_eq!(rig.machine.indexes.bytes(), 0);
@@ -185,7 +185,7 @@ proptest! {
         }
         rig.restore();
         let repeated = rig.machine.atomic_submit_command(elements.clone());
-        for command in [repeated, Command::SubmitAtomic(elements.clone())] {
+        for command in [repeated, Command::SubmitAtomic(elements.clone(), None)] {
             assert_eq!(rig.apply(command), Outcome::SubmittedAtomic(Ok(vec![false; 6])));
         }
         for element in &elements {

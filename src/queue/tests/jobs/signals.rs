@@ -4,18 +4,18 @@ use std::mem::discriminant;
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::RetryMode;
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::clock_change::ClockChange;
 use crate::jobs::command::{Command, Limits, Outcome, RetryOutcome, UpdateOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::signals::SignalState::{Open, Received, TimedOut};
 use crate::jobs::job::signals::{
     NewSignal, SIGNAL_BYTES_MAX, SignalError, SignalState, WaitRequest,
 };
 use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::signals::{EARLY_SIGNALS_MAX, JOB_SIGNAL_BYTES_MAX, WAITS_MAX};
 use crate::queue::tests::builders::{command, command_with, id, payload, update};
 use crate::queue::tests::rig::Rig;
@@ -46,7 +46,7 @@ pub(super) fn request(rig: &Rig, name: &str) -> WaitRequest {
 }
 
 pub(super) fn try_wait(rig: &mut Rig, request: WaitRequest) -> Result<SignalState, SignalError> {
-    let Outcome::WaitState(result) = rig.apply(Command::WaitForSignal(request.into())) else {
+    let Outcome::WaitState(result) = rig.apply(Command::Wait(request.into(), None)) else {
         panic!("not the outcome of a wait")
     };
     result.map(|signal| signal.state)
@@ -222,7 +222,11 @@ fn retry_repeats_a_timed_out_wait_unless_a_later_step_was_saved() {
         assert!(!saves || is_written(&mut rig, Operation::SaveStep));
         rig.finish(1, false);
         let ids = vec![id(1)];
-        rig.apply(if restarts { Command::RestartJob(ids, false) } else { Command::RetryJob(ids) });
+        rig.apply(if restarts {
+            Command::RetryJob(ids, RetryMode::RESTART)
+        } else {
+            Command::retrying(ids)
+        });
         assert!(rig.try_assign(1));
         let again = WaitRequest { sleep, ..request(&rig, "go") };
         assert_eq!(try_wait(&mut rig, again), Ok(expected));

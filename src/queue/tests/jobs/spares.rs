@@ -5,11 +5,10 @@ use std::ops::Range;
 use bytes::Bytes;
 
 use crate::jobs::command::{Command, Limits, Pair, StatusUpdate, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::{NewJob, Status, Verdict};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::queue_rules::{QueueChange, RULE_KEEPS_MS, Retain};
 use crate::queue::tests::builders::{command, command_with, id, pair, verdict};
 use crate::queue::tests::rig::Rig;

@@ -2,7 +2,7 @@
 
 use proptest::prelude::*;
 
-use crate::jobs::bulk::{Action, OperationId, RunStaged, Stage};
+use crate::jobs::bulk::{Action, OperationId, RetryMode, RunStaged, Stage};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Outcome, RetryOutcome};
 use crate::jobs::dependencies::{AfterFailed, JobIds};
@@ -61,10 +61,10 @@ fn reader_has_stale_inputs(rig: &Rig) -> bool {
 
 fn assert_reader_needs_restart(rig: &mut Rig) {
     assert_eq!(rig.retry(READER), RetryOutcome::Refused(Status::Failed));
-    let ignoring = rig.apply(Command::RetryJobIgnoringAfter(vec![id(READER)]));
+    let ignoring = rig.apply(Command::RetryJob(vec![id(READER)], RetryMode::IGNORING_AFTER));
     assert_eq!(ignoring, Outcome::Retried(vec![RetryOutcome::Refused(Status::Failed)]));
     assert!(reader_has_stale_inputs(rig));
-    rig.apply(Command::RestartJob(vec![id(READER)], false));
+    rig.apply(Command::RetryJob(vec![id(READER)], RetryMode::RESTART));
     rig.assign_one(READER, "w", 1);
     save_reader_step(rig);
     rig.finish(READER, true);
@@ -108,7 +108,7 @@ fn retrying_a_job_with_saved_steps_together_with_its_input_is_rejected() {
                 rig.apply(Command::RunStaged(RunStaged { operation, count: 2, from: 0 }));
                 rig.apply_due_work();
             } else {
-                rig.apply(Command::RetryJob(ids()));
+                rig.apply(Command::retrying(ids()));
             }
             assert_eq!(rig.status(READER), Status::Failed);
             rig.run(INPUT, true);
@@ -132,7 +132,7 @@ fn received_signal_is_not_reused_after_an_input_reruns() {
             call: 0,
             signal: None,
         };
-        rig.apply(Command::WaitForSignal(wait.into()));
+        rig.apply(Command::Wait(wait.into(), None));
         rig.finish(READER, false);
         let approval = NewSignal::new(job, "ok", "yes".into(), false).unwrap();
         rig.apply(Command::SendSignal(approval.into()));
@@ -261,9 +261,9 @@ proptest! {
                         && !rig.job(READER).constraints().ignores_after;
                     prop_assert!(!is_checked || saved.is_none_or(|it| it == input(rig)));
                 }
-                8 | 9 => drop(rig.apply(Command::RetryJob(vec![id(number)]))),
-                10 => drop(rig.apply(Command::RetryJobIgnoringAfter(vec![id(number)]))),
-                11 => drop(rig.apply(Command::RestartJob(vec![id(number)], false))),
+                8 | 9 => drop(rig.apply(Command::retrying(vec![id(number)]))),
+                10 => drop(rig.apply(Command::RetryJob(vec![id(number)], RetryMode::IGNORING_AFTER))),
+                11 => drop(rig.apply(Command::RetryJob(vec![id(number)], RetryMode::RESTART))),
                 _ => {}
             }
             saved = saved.filter(|_| rig.job(READER).has_checkpoints());

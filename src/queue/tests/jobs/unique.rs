@@ -176,7 +176,7 @@ fn rejected_replacement_keeps_the_old_job() {
         rig.submit(after(replacing_job(2), 9)),
         SubmitOutcome::Untied(Untied::NoPrerequisite(id(9)))
     );
-    let twice = rig.apply(Command::SubmitAtomic(vec![replacing_job(2), replacing_job(3)]));
+    let twice = rig.apply(Command::SubmitAtomic(vec![replacing_job(2), replacing_job(3)], None));
     assert!(matches!(twice, Outcome::SubmittedAtomic(Err(_))), "{twice:?}");
     let awaited = SubmitOutcome::Untied(Untied::HolderAwaited(id(1)));
     assert_eq!(rig.submit(after(replacing_job(2), 1)), awaited);

@@ -71,7 +71,7 @@ fn failure_retry_cancel_and_purge_emit_change_events() {
     let fence = rig.assign_one(1, "w", 1);
     rig.report(update(1, fence, false));
     assert_eq!((only_change(&rig).what, only_change(&rig).attempt), (What::Failed, Some(2)));
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     assert_eq!((only_change(&rig).what, only_change(&rig).attempt), (What::Revived, Some(3)));
     rig.cancel(1);
     assert_eq!(only_change(&rig).what, What::Cancelled);

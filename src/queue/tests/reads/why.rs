@@ -232,7 +232,7 @@ fn explain_shows_the_outcome_of_a_finished_job() {
     rig.cancel(2);
     assert_eq!(reasons(&rig, 2), [ended(1, None, None, "cancelled while it waited")]);
     // A second attempt that never starts does not inherit the first attempt's worker.
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     rig.cancel(1);
     assert_eq!(reasons(&rig, 1), [ended(2, None, None, "cancelled while it waited")]);
     let sentence = why(&rig, 1).sentence(&reasons(&rig, 1)[0]);

@@ -1,13 +1,12 @@
 //! Workers that cannot confirm an owner's account, and the accounts that workers declare.
 
 use crate::jobs::command::{Command, Outcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::format_ms;
 use crate::jobs::job::owners::CommandAccount;
 use crate::jobs::job::{Serves, Status, Verdict};
 use crate::jobs::lease::ProcessClaim;
 use crate::jobs::next_step::NextStep::{self, AccountLookupFailed, AccountMissing};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::resources::{Resources, Selection};
 use crate::queue::tests::builders::{registration, tags, worker};
 use crate::queue::tests::rig::NONE;
@@ -319,7 +318,7 @@ fn worker_declares_its_account_after_the_level_has_risen() {
     let register = |account| {
         let (resources, selection) = (Resources::NONE, Selection::default());
         let claim = ProcessClaim { id, kept: Vec::new(), resources, selection, account };
-        Command::RegisterProcess(registration("w", 1, 4, Serves::Commands), claim)
+        Command::RegisterWorker(registration("w", 1, 4, Serves::Commands), Some(claim))
     };
     fleet.rig.apply(register(None));
     assert!(fleet.rig.machine.accounts_of_command_workers().is_empty());

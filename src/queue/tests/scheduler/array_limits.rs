@@ -3,15 +3,15 @@
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::command::{Command, Outcome, Pair, StatusUpdate, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::groups::{ExceptionChange, GroupRuleChange};
 use crate::jobs::job::correction::Correction;
 use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{NewJob, Status};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::step_counter;
 use crate::queue::tests::builders::{command_with, id, pair, verdict};
 use crate::queue::tests::rig::{NONE, Rig};
@@ -45,7 +45,7 @@ fn rig_with_array(size: u32, limit: u32, options: impl Fn(u64) -> Options) -> Ri
 
 fn set_limit(rig: &mut Rig, job: JobId, limit: u32) -> bool {
     let correction = Box::new(Correction { array_limit: Some(limit), ..Correction::default() });
-    rig.apply(Command::UpdateJobs(vec![job], correction, false))
+    rig.apply(Command::UpdateJobs(vec![job], correction, UpdateTarget::Pending))
         == Outcome::JobsChanged(vec![Ok(())])
 }
 
@@ -88,7 +88,7 @@ fn retried_and_stopping_elements_obey_the_array_concurrency_limit() {
     assert_eq!(start(rig), NONE);
     report(rig, 1, false);
     assert_eq!(start(rig), [0]);
-    rig.apply(Command::RetryJob(vec![element(1)]));
+    rig.apply(Command::retrying(vec![element(1)]));
     assert_eq!(start(rig), NONE);
     report(rig, 0, true);
     assert_eq!(start(rig), [1]);
@@ -142,7 +142,7 @@ fn suspended_element_does_not_count_towards_the_array_limit() {
             call: 1,
             signal: None,
         };
-        rig.apply(Command::WaitForSignal(Box::new(wait)));
+        rig.apply(Command::Wait(Box::new(wait), None));
         let until_ms = rig.now + 500;
         assert_eq!(start(rig), NONE);
         report(rig, 0, false);
@@ -226,7 +226,7 @@ proptest! {
             match kind {
                 0 | 1 => report(rig, at, limit == 0),
                 2 => _ = rig.apply(Command::CancelJob(vec![element(at)])),
-                3 => _ = rig.apply(Command::RetryJob(vec![element(at)])),
+                3 => _ = rig.apply(Command::retrying(vec![element(at)])),
                 4 => rig.advance_clock(2000),
                 5 if set_limit(rig, id(ARRAY), limit) => limits[2] = limit,
                 6 => {

@@ -457,7 +457,9 @@ fn device_holder_list_includes_a_cancelled_attempt_until_it_stops() {
         selection: Selection::default(),
         account: None,
     };
-    fleet.rig.apply(Command::RegisterProcess(registration("w", 1, 4, Serves::Commands), claim));
+    fleet
+        .rig
+        .apply(Command::RegisterWorker(registration("w", 1, 4, Serves::Commands), Some(claim)));
     submit(fleet, "ann", 1, gpus(2));
     submit(fleet, "", 1, gpus(1));
     fleet.start();

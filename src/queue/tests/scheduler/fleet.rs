@@ -1,10 +1,9 @@
 //! A cluster of workers with resources at the newest level, and a leader that remembers its rounds.
 
 use crate::jobs::command::{Command, Outcome, Pair, Registration, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{NewJob, Serves};
 use crate::jobs::lease::{ProcessClaim, ProcessId};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::resources::{Resource, Selection};
 use crate::queue::scheduler::{Proposed, RoundHints, schedule_with_hints};
 use crate::queue::tests::builders::{command_with, number, queue, registration, tags};
@@ -88,7 +87,7 @@ impl Fleet {
             account: None,
         };
         let new = Registration { tags: tags(host.tags), ..new };
-        let outcome = self.rig.apply(Command::RegisterProcess(new, claim));
+        let outcome = self.rig.apply(Command::RegisterWorker(new, Some(claim)));
         assert_eq!(outcome, Outcome::ProcessRegistered(Vec::new()));
     }
 

@@ -81,8 +81,8 @@ impl Model {
             if matches!(change, GroupRuleChange::Rate(_)) {
                 self.started.retain(|(other, _), _| other != queue);
             }
-        } else if let Command::ReportAttempts(reports) = command
-            && let NextStep::HoldGroup(ms) = reports[0].next
+        } else if let Command::BatchUpdateJobStatus(reports) = command
+            && let Some(NextStep::HoldGroup(ms)) = reports.first().map(|it| it.next)
             && let Some(key) = key_of(reports[0].update.job)
         {
             let until = self.held_until.entry(key).or_default();

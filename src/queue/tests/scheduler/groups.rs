@@ -245,7 +245,7 @@ fn group_order_survives_retries_and_worker_loss() {
     // A dead job no longer blocks its group. After a manual retry, it goes first again.
     rig.finish(2, false);
     assert_eq!(rig.start_scheduled_jobs(), [3]);
-    rig.apply(Command::RetryJob(vec![id(2)]));
+    rig.apply(Command::retrying(vec![id(2)]));
     assert_eq!(rig.start_scheduled_jobs(), NONE);
     rig.finish(3, true);
     assert_eq!(run_jobs_one_by_one(&mut rig, 9), [2, 4]);

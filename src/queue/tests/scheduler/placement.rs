@@ -1,11 +1,10 @@
 //! Jobs with neutral options get their workers before their submit is applied.
 
 use crate::jobs::command::{Command, Pair};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::JobIds;
 use crate::jobs::job::NewJob;
 use crate::jobs::lease::Lease;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::scheduler::{Proposed, place};
 use crate::queue::tests::builders::{id, tags};
 use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, owned_by, sized_options};

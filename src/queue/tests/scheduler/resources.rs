@@ -1,11 +1,10 @@
 //! The scheduling of sized jobs, their grants and their usage.
 
 use crate::jobs::command::{Command, Outcome, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{Body, NewJob, Serves, Status};
 use crate::jobs::lease::{Lease, ProcessClaim, ProcessId};
 use crate::jobs::next_step::{AttemptNote, AttemptReport, NextStep, Note};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::queue_rules::QueueChange;
 use crate::jobs::reason::Reason;
 use crate::jobs::resources::{Selection, Usage, parse_amount};
@@ -42,9 +41,9 @@ fn register(rig: &mut Rig, name: &str, slots: u32, resources: &str) {
     let new = registration(name, incarnation, slots, Serves::Commands);
     let (id, selection) = (ProcessId(u128::from(incarnation).to_be_bytes()), Selection::default());
     let resources = pairs(resources).map(|(name, all)| (name, all.parse().unwrap())).collect();
-    rig.apply(Command::RegisterProcess(
+    rig.apply(Command::RegisterWorker(
         new,
-        ProcessClaim { id, kept: Vec::new(), resources, selection, account: None },
+        Some(ProcessClaim { id, kept: Vec::new(), resources, selection, account: None }),
     ));
 }
 
@@ -66,7 +65,7 @@ fn submit(rig: &mut Rig, queue: &str, options: Options) -> u64 {
 
 fn report(rig: &mut Rig, job: u64, completed: bool, usage: Usage) {
     let (update, next) = (update(job, rig.fence(job), completed), NextStep::Usual);
-    rig.apply(Command::ReportAttempts(vec![AttemptReport {
+    rig.apply(Command::BatchUpdateJobStatus(vec![AttemptReport {
         update,
         next,
         usage,

@@ -2,10 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Verdict;
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::tests::scheduler::fleet::{Fleet, host, in_group, sized_options};
 
 const UNKNOWN: &str = "this worker does not know the task refund";

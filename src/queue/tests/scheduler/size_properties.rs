@@ -3,6 +3,7 @@
 use fastrand::Rng;
 
 use crate::collections;
+use crate::jobs::bulk::UpdateTarget;
 use crate::jobs::command::{Command, Pair};
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::job::Status;
@@ -193,7 +194,11 @@ fn run(seed: u64, has_turns: bool, check: fn(&Machine)) {
             6 | 7 => {
                 let need = sized_options(1, &[("mem", rng.u64(1..50))]).slots_and_needs().needs;
                 let correction = Box::new(Correction { need, ..Correction::default() });
-                fleet.rig.apply(Command::UpdateJobs(vec![id(job)], correction, false));
+                fleet.rig.apply(Command::UpdateJobs(
+                    vec![id(job)],
+                    correction,
+                    UpdateTarget::Pending,
+                ));
             }
             8 => {
                 let change =

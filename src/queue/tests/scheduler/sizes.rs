@@ -2,10 +2,9 @@
 
 use std::collections::VecDeque;
 
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::Status;
 use crate::jobs::lease::{Lease, ProcessId};
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::apply::resources::SIZES_MAX;
 use crate::queue::scheduler::{BLOCKER_AGE_MS_MIN, Proposed, preassign_with_hints};
 use crate::queue::step_counter;

@@ -1,12 +1,11 @@
 //! Long leases, at-most-once jobs and late reports.
 
 use crate::jobs::command::{Command, Outcome, Registration};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::job::{EXIT_TRY_LATER, Serves, Status, Verdict};
 use crate::jobs::lease::{ForgetOutcome, Lease, ProcessClaim, ProcessId};
 use crate::jobs::limits::LimitsChange;
 use crate::jobs::next_step::NextStep;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::jobs::resources::{Resources, Selection};
 use crate::queue::snapshot::rebase::Rebase;
 use crate::queue::tests::builders::{command_with, id, registration, worker};
@@ -52,18 +51,18 @@ fn register(rig: &mut Rig, incarnation: u64, process: Option<u8>, kept: &[u64]) 
     rig.apply(match process {
         Some(it) => {
             let (id, resources) = (ProcessId([it; 16]), Resources::default());
-            Command::RegisterProcess(
+            Command::RegisterWorker(
                 new,
-                ProcessClaim {
+                Some(ProcessClaim {
                     id,
                     kept,
                     resources,
                     selection: Selection::default(),
                     account: None,
-                },
+                }),
             )
         }
-        None => Command::RegisterWorker(new),
+        None => Command::RegisterWorker(new, None),
     })
 }
 
@@ -256,7 +255,7 @@ fn retry_waits_for_a_cancelled_attempt_with_a_long_lease_to_stop() {
     let attempt = rig.attempt(1);
     rig.apply(Command::CancelJob(vec![id(1)]));
     lose_worker(&mut rig);
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     rig.apply_after(MINUTE_MS, Command::ExpireAttempts(vec![attempt]));
     assert_eq!(register(&mut rig, 2, Some(1), &[1]), Outcome::ProcessRegistered(vec![attempt]));
     assert_eq!(rig.machine.occupied_slots(rig.machine.worker(&worker("w")).unwrap()), 1);

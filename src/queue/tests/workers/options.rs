@@ -2,13 +2,14 @@
 
 use std::sync::Arc;
 
+use serde_json::json;
+
 use crate::jobs::command::Command;
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::{AfterFailed, JobIds};
 use crate::jobs::job::Serves;
 use crate::jobs::job::attempt::{Attempt, JobDetails};
 use crate::jobs::lease::{Lease, ProcessClaim, ProcessId};
-use crate::jobs::options::{Options, UniqueUntil};
+use crate::jobs::options::{Options, Property, Row, Setup, UniqueUntil};
 use crate::jobs::resources::{Resources, Selection};
 use crate::queue::tests::builders::{command, command_with, id, registration, tags, worker};
 use crate::queue::tests::rig::Rig;
@@ -43,7 +44,7 @@ fn received_attempt(options: Options) -> Attempt {
         selection: Selection::default(),
         account: None,
     };
-    rig.apply(Command::RegisterProcess(new, claim));
+    rig.apply(Command::RegisterWorker(new, Some(claim)));
     let callback = command_with(CALLBACK, Options { hold: true, ..Options::default() });
     rig.submit_all([command(PREREQUISITE), callback]);
     rig.run(PREREQUISITE, true);
@@ -101,21 +102,15 @@ fn set_option(name: &str, options: &mut Options, actual: &mut Attempt) {
             details.meta.insert("task", "charge");
         }
         "keep_output" => (options.keep_output, details.keep_output) = (Some(2048), Some(2048)),
-        _ => panic!("add an example of the option `{name}`"),
+        _ => panic!("say here what a worker receives for the option `{name}`"),
     }
 }
 
 /// Sets one option of a setup. If the cluster applies it, also sets what the cluster grants.
-fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
+fn set_setup_option(row: &Row, setup: &mut Setup, granted: &mut JobDetails) {
+    let (name, is_for_cluster) = (row.name, row.has(Property::AppliedByCluster));
     match name {
-        "chdir" => setup.chdir = Some("/srv".into()),
-        "env" => setup.env = [("LANG".into(), "C".into())].into(),
         "kill_after_ms" => setup.kill_after_ms = Some(0),
-        "ok_codes" => setup.ok_codes = [3].into(),
-        "final_codes" => setup.final_codes = [4].into(),
-        "stdout_path" => setup.stdout_path = Some("{id}.out".into()),
-        "stderr_path" => setup.stderr_path = Some("{id}.err".into()),
-        "stdin" => setup.stdin = Some("input".into()),
         "lease" => (setup.lease, granted.lease_ms) = (Some(Lease::Fixed(9000)), Some(9000)),
         "lease_min_ms" => (setup.lease_min_ms, granted.lease_ms) = (Some(8000), Some(8000)),
         "at_most_once" => {
@@ -130,8 +125,16 @@ fn set_setup_option(name: &str, setup: &mut Setup, granted: &mut JobDetails) {
         "need" => {
             (setup.need, granted.resources) = (setup.need.with_amount("license", 1), one_license())
         }
-        _ => panic!("add an example of the option `{name}`"),
+        _ if is_for_cluster => panic!("say here what a worker receives for the option `{name}`"),
+        _ => *setup = example_of(name),
     }
+}
+
+/// Returns a setup with only this option, set to the first value that its type accepts.
+fn example_of(name: &str) -> Setup {
+    let values = [json!(true), json!(7), json!("text"), json!([7]), json!({"NAME": "text"})];
+    let parse = |value| serde_json::from_value(json!({name: value})).ok();
+    values.into_iter().find_map(parse).unwrap_or_else(|| panic!("add a value for `{name}`"))
 }
 
 #[test]
@@ -149,14 +152,15 @@ fn each_job_option_reaches_the_worker_when_set_alone() {
 #[test]
 fn each_setup_option_reaches_the_worker_when_set_alone() {
     let plain = received_attempt(Options::default());
-    for &(name, is_for_payloads, is_for_cluster) in Setup::TABLE {
+    for row in Setup::ROWS {
+        let (name, is_for_cluster) = (row.name, row.has(Property::AppliedByCluster));
         // An array never runs, and the flag means nothing without an owner.
         if name.starts_with("array_") || ["owner_is_admin", "parent"].contains(&name) {
             continue;
         }
         let (mut setup, mut actual) = (Setup::default(), plain.clone());
-        set_setup_option(name, &mut setup, &mut actual.details);
-        assert_eq!(setup.payload_fault().is_none(), is_for_payloads, "{name}");
+        set_setup_option(row, &mut setup, &mut actual.details);
+        assert_eq!(setup.payload_fault().is_some(), row.has(Property::CommandsOnly), "{name}");
         let setup = Some(Arc::new(setup));
         actual.setup = setup.clone().filter(|_| !is_for_cluster);
         // Only the leader reads the queues of the submitter.

@@ -289,7 +289,7 @@ fn manual_retry_clears_the_crash_suspect_flag() {
     let mut rig = rig(Level::RESILIENCE, 4);
     crash_twice(&mut rig, (1..=2).map(plain_job));
     rig.cancel(2);
-    rig.apply(Command::RetryJob(vec![id(2)]));
+    rig.apply(Command::retrying(vec![id(2)]));
     assert_eq!(rig.start_scheduled_jobs().len(), 2);
 }
 

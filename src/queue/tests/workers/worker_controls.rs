@@ -191,7 +191,7 @@ fn retry_later_exit_code_uses_no_attempt() {
     assert_eq!(rig.machine.job(id(1)).unwrap().attempt, 6);
     rig.apply(late_report(fence, 74));
     assert_eq!(rig.status(1), Status::Failed, "another code has failed");
-    rig.apply(Command::RetryJob(vec![id(1)]));
+    rig.apply(Command::retrying(vec![id(1)]));
     assert_eq!(rig.machine.job(id(1)).unwrap().attempts_used(), 1);
 }
 

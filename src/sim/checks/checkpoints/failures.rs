@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
+use crate::jobs::bulk::{KeptProgress, RedoMode, RetryMode};
 use crate::jobs::checkpoints::failures::{FailureOperation, FailureWrite, matches_redo};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, JobCheckpoints, Operation};
@@ -101,7 +102,7 @@ impl JobFailures {
                     self.last = LastWrite::Other;
                 }
             }
-            (Command::WaitForSignal(wait), Outcome::WaitState(found)) if wait.job == id => {
+            (Command::Wait(wait, None), Outcome::WaitState(found)) if wait.job == id => {
                 // Only a wait that is open is certainly new.
                 let is_new = found.as_ref().is_ok_and(|it| it.state == SignalState::Open);
                 if let LastWrite::Failed(name, value) = self.take_last(wait.fence)
@@ -110,14 +111,15 @@ impl JobFailures {
                     self.acted_on.insert(name, value);
                 }
             }
-            (Command::RedoJobs(ids, pattern, false), Outcome::JobsChanged(results))
+            (Command::RedoJobs(ids, pattern, RedoMode::Apply), Outcome::JobsChanged(results))
                 if ids.iter().zip(results).any(|(it, result)| *it == id && result.is_ok()) =>
             {
                 self.acted_on.retain(|name, _| !matches_redo(pattern, name));
             }
-            (Command::RestartJob(ids, _), Outcome::Retried(results))
-                if ids.iter().zip(results).any(|it| it == (&id, &RetryOutcome::Retried)) =>
-            {
+            (
+                Command::RetryJob(ids, RetryMode { keeps: KeptProgress::Nothing, .. }),
+                Outcome::Retried(results),
+            ) if ids.iter().zip(results).any(|it| it == (&id, &RetryOutcome::Retried)) => {
                 self.acted_on.clear();
             }
             _ => {}

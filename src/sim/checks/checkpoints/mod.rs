@@ -11,6 +11,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use crate::collections::CollectExt;
+use crate::jobs::bulk::{KeptProgress, RetryMode};
 use crate::jobs::checkpoints::outcome::CheckpointOutcome;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::jobs::command::{Command, Event, Outcome, RetryOutcome};
@@ -106,8 +107,10 @@ impl CheckpointChecker {
             self.jobs.entry(job.sequence).or_default().insert(wait.name.clone(), step);
             touched.push(*id);
         }
-        if let (Command::RestartJob(ids, _), Outcome::Retried(outcomes)) =
-            (command, &applied.outcome)
+        if let (
+            Command::RetryJob(ids, RetryMode { keeps: KeptProgress::Nothing, .. }),
+            Outcome::Retried(outcomes),
+        ) = (command, &applied.outcome)
         {
             let retried = ids.iter().zip(outcomes).filter(|(_, it)| **it == RetryOutcome::Retried);
             for job in retried.filter_map(|(id, _)| machine.job(*id)) {

@@ -21,7 +21,6 @@ use crate::format::number::Number;
 use crate::format::schema;
 use crate::jobs::change::Said;
 use crate::jobs::command::{Registration, Release, StatusUpdate};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::duration::format_ms;
 use crate::jobs::intake::{Intake, NOTE_BYTES_MAX, PERCENT_MAX};
 use crate::jobs::job::attempt::{Attempt, JobDetails};
@@ -32,7 +31,7 @@ use crate::jobs::job::{
 use crate::jobs::lease::{ATTEMPTS_MAX, AttemptLease, Process, ProcessSecret};
 use crate::jobs::metadata::Metadata;
 use crate::jobs::next_step::{AttemptReport, NextStep};
-use crate::jobs::options::{Options, Tags};
+use crate::jobs::options::{Options, Setup, Tags};
 use crate::jobs::output_layout::Layout;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resource, Resources, Selection};
@@ -202,10 +201,7 @@ pub(super) async fn register(call: Call, body: RegisterBody) -> Result<Json<Regi
             tags: tags.clone(),
             gave_up: gave_up.map(|number| Incarnation(number.0)),
         };
-        let request = match process.clone() {
-            Some(process) => Request::RegisterProcess(registration, process),
-            None => Request::RegisterWorker(registration),
-        };
+        let request = Request::RegisterWorker(registration, process.clone());
         let withdrawn = match call.ask(request).await {
             Ok(Reply::Registered) => None,
             Ok(Reply::ProcessRegistered { withdrawn }) => Some(withdrawn_to_json(&withdrawn)),
@@ -781,7 +777,7 @@ async fn send_reports(
             bytes < BATCH_BYTES_MAX
         });
         let (part, rest) = updates.split_at(fitting.count().max(1));
-        let reply = call.ask(Request::reporting(part.to_vec())).await;
+        let reply = call.ask(Request::BatchUpdateJobStatus(part.to_vec())).await;
         // A refusal must not claim that nothing happened if an earlier part has taken effect.
         let reply =
             reply.map_err(|no| Refusal { unknown: no.unknown || !results.is_empty(), ..no });

@@ -3,7 +3,7 @@
 use crate::jobs::bulk::RetryMode;
 use crate::jobs::job::Status;
 use crate::jobs::job::correction::Correction;
-use crate::jobs::job::signals::{SendOptions, SignalReceipt};
+use crate::jobs::job::signals::{SendOptions, SendRequest, SignalReceipt};
 use crate::types::JobId;
 use crate::web::pages::actions::jobs::{LAST_FINISH, select_current_targets};
 use crate::web::pages::actions::update::retry_job;
@@ -68,8 +68,9 @@ async fn send_value(
     let wait = if replace { None } else { form.text("signal-wait")? };
     let options = SendOptions { key: form.text("signal-key")?, replace, wait };
     form.end()?;
-    let request = Request::sending_signal(id, name, value.into(), false, options)
-        .map_err(Refusal::invalid)?;
+    let request =
+        Request::sending_signal(SendRequest { options, ..SendRequest::text(id, &name, value) })
+            .map_err(Refusal::invalid)?;
     let Reply::SignalSent(receipt) = call.ask(request).await? else { return Err(misplaced()) };
     Ok(receipt)
 }

@@ -2,9 +2,9 @@
 
 use maud::{Markup, html};
 
-use crate::jobs::command_setup::variables::HIDDEN_TEXT;
 use crate::jobs::duration::format_ms;
 use crate::jobs::metadata::Metadata;
+use crate::jobs::options::variables::HIDDEN_TEXT;
 use crate::jobs::options::{Options, Shown};
 use crate::types::Millis;
 use crate::web::pages::layout::PageContext;

@@ -29,7 +29,7 @@ pub(super) fn reads() -> impl Strategy<Value = Request> {
         });
     let read = prop_oneof![
         Just(Request::ListWorkers),
-        job_id().prop_map(|id| Request::get_job(id)),
+        job_id().prop_map(Request::get_job),
         job_id().prop_map(|id| Request::WhyJob { id }),
         filter.prop_map(|filter| Request::ListJobs(Box::new(filter))),
         option::of(queue()).prop_map(|after| Request::ListQueues(QueueFilter { after, limit: 5 })),

@@ -15,14 +15,14 @@ use raftq::jobs::access::Secret;
 use raftq::jobs::bulk::{KeptProgress, RetryMode};
 use raftq::jobs::change::{Change, Event, OfCron, Position, Said, What};
 use raftq::jobs::command::{Registration, Release, StatusUpdate};
-use raftq::jobs::command_setup::Setup;
 use raftq::jobs::cron::{CronChange, CronView, LostSlots, Missed, MissedChoice, NewCron, Placing};
 use raftq::jobs::declarations::DeclareMode;
 use raftq::jobs::dependencies::{AfterFailed, JobIds, Members};
 use raftq::jobs::intake::{Intake, PERCENT_MAX, Progress, ProgressReport};
 use raftq::jobs::job::attempt::{Attempt, JobDetails};
+use raftq::jobs::job::signals::SendRequest;
 use raftq::jobs::job::{AttemptView, Body, JobView, NewJob, Serves, Status, Verdict};
-use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, Tags};
+use raftq::jobs::options::{DURATION_MS_MAX, Options, PRIORITY_MAX, RETRIES_MAX, Setup, Tags};
 use raftq::jobs::output_layout::{Layout, Span, Stream};
 use raftq::jobs::queue_rules::{LIMIT_MAX, QueueChange, RATE_COUNT_MAX, Rate, Retain};
 use raftq::raft::message::{
@@ -412,7 +412,7 @@ fn requests() -> impl Strategy<Value = Request> {
         new_job().prop_map(Request::SubmitJob),
         vec(new_job(), 0..5).prop_map(Request::SubmitBatch),
         vec(new_job(), 0..5).prop_map(Request::SubmitAtomic),
-        job_id().prop_map(|id| Request::get_job(id)),
+        job_id().prop_map(Request::get_job),
         (
             option::of(status()),
             option::of(queue()),
@@ -480,14 +480,10 @@ fn requests() -> impl Strategy<Value = Request> {
             .prop_map(|(name, after, limit)| Request::ListCrons(CronFilter { name, after, limit })),
         (start(), 1..=4096_u32, serves(), tags(), option::of(number())).prop_map(
             |((worker, incarnation), slots, serves, tags, gave_up)| {
-                Request::RegisterWorker(Registration {
-                    worker,
-                    incarnation: incarnation.min(Incarnation::MAX),
-                    slots,
-                    serves,
-                    tags,
-                    gave_up: gave_up.map(Incarnation),
-                })
+                let (incarnation, gave_up) =
+                    (incarnation.min(Incarnation::MAX), gave_up.map(Incarnation));
+                let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
+                Request::RegisterWorker(new, None)
             }
         ),
         (start(), any::<bool>(), held()).prop_map(|((worker, incarnation), draining, held)| {
@@ -499,7 +495,7 @@ fn requests() -> impl Strategy<Value = Request> {
             }
         ),
         update().prop_map(Request::UpdateJobStatus),
-        vec(update(), 0..5).prop_map(Request::BatchUpdateJobStatus),
+        vec(update().prop_map_into(), 0..5).prop_map(Request::BatchUpdateJobStatus),
         (start(), vec((job_id(), number().prop_map(Fence)), 0..5), any::<bool>()).prop_map(
             |((worker, incarnation), jobs, leaving)| {
                 Request::ReleaseJobs(Release { worker, incarnation, jobs, leaving })
@@ -1040,13 +1036,15 @@ fn level_7_request() -> impl Strategy<Value = Request> {
             Request::Declare { queue: QueueName::default(), mode, declared }
         }),
         (vec(job_id(), 0..9), "[a-z*]{1,9}", any::<bool>())
-            .prop_map(|(ids, name, dry_run)| Request::RedoJobs { ids, name, dry_run }),
+            .prop_map(|(ids, name, dry_run)| Request::RedoJobs { ids, name, mode: dry_run.into() }),
         (job_id(), "[a-z]{1,9}", vec(any::<u8>(), 0..9), any::<bool>()).prop_map(
-            |(id, name, value, json)| Request::SendSignal { id, name, value: value.into(), json }
+            |(id, name, value, json)| Request::SendSignal(
+                SendRequest { json, ..SendRequest::text(id, &name, value) }.into()
+            )
         ),
         (vec(job_id(), 0..9), 0u8..10, any::<bool>()).prop_map(|(ids, priority, for_retry)| {
             let options = serde_json::from_value(serde_json::json!({"priority": priority}));
-            Request::UpdateJobs { ids, options: options.unwrap(), for_retry }
+            Request::UpdateJobs { ids, options: options.unwrap(), target: for_retry.into() }
         }),
         (vec(queue(), 0..4), 0u32..9)
             .prop_map(|(queues, limit)| Request::ListGroups { queues, limit }),
@@ -1062,7 +1060,7 @@ fn level_7_request() -> impl Strategy<Value = Request> {
                 update.verdict.completed = false;
                 AttemptReport::new(update, next)
             });
-            Request::reporting(failed.collect())
+            Request::BatchUpdateJobStatus(failed.collect())
         }),
     ]
     .boxed()

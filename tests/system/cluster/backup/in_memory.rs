@@ -42,14 +42,17 @@ fn queue() -> Machine {
     let serves = Serves::Payloads(vec![mail()]);
     for command in [
         Command::SubmitJob(jobs.map(|job| job.into_new().unwrap()).into()),
-        Command::RegisterWorker(Registration {
-            worker: worker.clone(),
-            incarnation,
-            slots: 1,
-            serves,
-            tags: Tags::default(),
-            gave_up: None,
-        }),
+        Command::RegisterWorker(
+            Registration {
+                worker: worker.clone(),
+                incarnation,
+                slots: 1,
+                serves,
+                tags: Tags::default(),
+                gave_up: None,
+            },
+            None,
+        ),
         Command::AssignJob(vec![Pair { job: RUNNING, worker, incarnation }]),
     ] {
         machine.apply(machine.applied_index().next(), &Stamped { now: Millis(THEN), command });

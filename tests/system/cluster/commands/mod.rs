@@ -7,8 +7,8 @@ use std::process::{Child, Command, Stdio};
 
 use raftq::client::blocking::Client;
 use raftq::client::job::Job;
-use raftq::jobs::command_setup::STDIN_BYTES_MAX;
 use raftq::jobs::job::{JobView, OUTPUT_BYTES_MAX, Status};
+use raftq::jobs::options::STDIN_BYTES_MAX;
 use serde_json::{Value, json};
 
 use crate::support::binary::raftq_binary;

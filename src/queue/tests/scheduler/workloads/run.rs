@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 use fastrand::Rng;
 
 use crate::jobs::command::{Command, Outcome, StatusUpdate, SubmitOutcome};
-use crate::jobs::command_setup::Setup;
 use crate::jobs::dependencies::array::element_id;
 use crate::jobs::job::NewJob;
-use crate::jobs::options::Options;
+use crate::jobs::options::{Options, Setup};
 use crate::queue::tests::builders::verdict;
 use crate::queue::tests::scheduler::fleet::{Fleet, host, owned_by, sized_options};
 use crate::queue::tests::scheduler::workloads::generate::{DURATION_MS, Sweep, Usage, Workload};

@@ -6,11 +6,10 @@
 use std::sync::Arc;
 
 use crate::jobs::access::{Pass, Right, Role};
-use crate::jobs::command_setup::Setup;
-use crate::jobs::command_setup::variables::HIDDEN_VALUE;
+use crate::jobs::options::variables::HIDDEN_VALUE;
 #[cfg(feature = "server")]
-use crate::jobs::command_setup::variables::{HIDDEN_FAULT, HIDDEN_TEXT};
-use crate::jobs::options::Options;
+use crate::jobs::options::variables::{HIDDEN_FAULT, HIDDEN_TEXT};
+use crate::jobs::options::{Options, Setup};
 
 /// Hides the values, unless `pass` may read them.
 pub(crate) fn hide_values_from(pass: &Pass, options: &mut Option<Arc<Options>>) {
@@ -71,7 +70,7 @@ impl Options {
 #[cfg(all(test, feature = "server"))]
 mod tests {
     use super::*;
-    use crate::jobs::command_setup::shared_env::{SharedEnv, ValidVariables};
+    use crate::jobs::options::shared_env::{SharedEnv, ValidVariables};
     use crate::types::GroupName;
 
     fn shown(setup: &Setup, name: &str, role: Role) -> Arc<Options> {

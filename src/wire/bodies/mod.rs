@@ -2,6 +2,8 @@
 //!
 //! Only the `custom` requests of `wire/request.rs` have code here. That file derives the others.
 
+mod waits;
+
 use std::collections::BTreeSet;
 
 use bytes::{Bytes, BytesMut};
@@ -17,7 +19,6 @@ use crate::jobs::cron::{MissedChoice, NewCron};
 use crate::jobs::intake::{NOTE_BYTES_MAX, PERCENT_MAX, ProgressReport};
 use crate::jobs::job::calls::CallRequest;
 use crate::jobs::job::owners::{AccountFault, CommandAccount};
-use crate::jobs::job::signals::WaitRequest;
 use crate::jobs::job::{
     ERROR_BYTES_MAX, NewJob, Serves, Verdict, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX,
 };
@@ -94,10 +95,10 @@ impl Request {
             Self::SubmitJob(job) => fast_path::write_job(job, out),
             Self::SubmitBatch(jobs) => fast_path::write_batch(jobs.iter(), out),
             Self::SubmitAtomic(jobs) => named::encode_into(&JobsOut { jobs, atomic: true }, out),
-            Self::RegisterWorker(registration) => {
+            Self::RegisterWorker(registration, None) => {
                 named::encode_into(&RegisterBody::from(registration), out);
             }
-            Self::RegisterProcess(registration, process) => {
+            Self::RegisterWorker(registration, Some(process)) => {
                 let Process { secret, kept, resources, selection, account, needs_account } =
                     process;
                 let kept = kept.iter().map(|&(job, fence)| Held { job, fence }).collect();
@@ -122,18 +123,15 @@ impl Request {
                 named::encode_into(&body, out);
             }
             Self::UpdateJobStatus(update) => named::encode_into(&UpdateBody::from(update), out),
-            Self::BatchUpdateJobStatus(updates) => {
-                let updates = updates.iter().map(UpdateBody::from).collect();
-                named::encode_into(&UpdatesBody { updates }, out);
-            }
-            Self::ReportAttempts(reports) => {
+            Self::BatchUpdateJobStatus(reports) => {
                 let updates = reports.iter().map(UpdateBody::from).collect();
                 named::encode_into(&UpdatesBody { updates }, out);
             }
             Self::WriteCheckpoint(write) => named::encode_into(write, out),
             Self::WriteFailure(write) => named::encode_into(write, out),
             Self::Call(call) => named::encode_into(call, out),
-            Self::WaitForSignal(wait) => named::encode_into(wait, out),
+            Self::Wait(wait, child) => waits::write_wait(wait, *child, out),
+            Self::SendSignal(send) => waits::write_send(send, out),
             Self::NoteAttempt(note) => named::encode_into(&NoteBody::from(note), out),
             Self::ReleaseJobs(release) => named::encode_into(&ReleaseBody::from(release), out),
             Self::ReadAt { consistency, read } => {
@@ -208,7 +206,13 @@ impl Request {
             kind::WRITE_CHECKPOINT => read_checkpoint_write(name, body),
             kind::CALL => read_call(name, body),
             kind::WRITE_FAILURE => read_failure_write(name, body),
-            kind::WAIT_FOR_SIGNAL | kind::WAIT_FOR_NEXT_SIGNAL => read_wait_for_signal(name, frame),
+            kind::WAIT_FOR_SIGNAL | kind::WAIT_FOR_NEXT_SIGNAL | kind::WAIT_FOR_CHILD => {
+                waits::read_wait(name, frame)
+            }
+            kind::SEND_SIGNAL
+            | kind::SEND_KEYED_SIGNAL
+            | kind::REPLACE_SIGNAL
+            | kind::ANSWER_WAIT => waits::read_send(name, frame),
             kind::GET_OWNERS => named::decode(name, body).map(|Nothing {}| Self::GetOwners),
             kind::NOTE_ATTEMPT => read_attempt_note(name, body),
             kind::ADD_CRON => read_add_cron(name, body),
@@ -232,7 +236,7 @@ impl Request {
                 let update: UpdateBody = named::decode(name, body)?;
                 Ok(match update.into_validated_report(name)? {
                     report if report.is_status_only() => Self::UpdateJobStatus(report.update),
-                    report => Self::ReportAttempts(vec![report]),
+                    report => Self::BatchUpdateJobStatus(vec![report]),
                 })
             }
             kind::BATCH_UPDATE_JOB_STATUS => read_report_batch(name, body),
@@ -343,16 +347,6 @@ fn read_call(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     Ok(Request::Call(Box::new(call)))
 }
 
-fn read_wait_for_signal(name: &'static str, frame: &Frame) -> Result<Request, WireError> {
-    let wait: WaitRequest = named::decode(name, &frame.body)?;
-    if wait.signal.is_some() != (frame.kind == kind::WAIT_FOR_NEXT_SIGNAL) {
-        let reason = "WAIT_FOR_NEXT_SIGNAL and the key `signal` need each other".into();
-        return Err(WireError::Invalid { name, reason });
-    }
-    reject_if_invalid(name, wait.validation_error())?;
-    Ok(Request::WaitForSignal(Box::new(wait)))
-}
-
 fn read_attempt_note(name: &'static str, body: &[u8]) -> Result<Request, WireError> {
     let NoteBody { job, fence, awaits, is_final, retry_after_ms, hold_group } =
         named::decode(name, body)?;
@@ -424,19 +418,19 @@ fn read_register(name: &'static str, body: &[u8]) -> Result<Request, WireError> 
     let new = Registration { worker, incarnation, slots, serves, tags, gave_up };
     let kept: Vec<_> = kept.into_iter().map(|Held { job, fence }| (job, fence)).collect();
     match process {
-        Some(secret) => Ok(Request::RegisterProcess(
+        Some(secret) => Ok(Request::RegisterWorker(
             new,
-            Process {
+            Some(Process {
                 secret,
                 kept,
                 resources,
                 selection: selection.into(),
                 account,
                 needs_account,
-            },
+            }),
         )),
         None if !selection.is_empty() => invalid("`selected_commands` needs `process`".into()),
-        None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new)),
+        None if kept.is_empty() && resources.is_empty() => Ok(Request::RegisterWorker(new, None)),
         None => invalid("`kept` and `resources` need `process`".into()),
     }
 }
@@ -446,7 +440,7 @@ fn read_report_batch(name: &'static str, body: &[u8]) -> Result<Request, WireErr
     let UpdatesBody { updates } = named::decode(name, body)?;
     check_count(name, "reports", updates.len(), BATCH_UPDATES_MAX)?;
     let updates = updates.into_iter().map(|update| update.into_validated_report(name));
-    Ok(Request::reporting(updates.collect::<Result<_, _>>()?))
+    Ok(Request::BatchUpdateJobStatus(updates.collect::<Result<_, _>>()?))
 }
 
 #[derive(Serialize, Deserialize)]

@@ -1,0 +1,4 @@
+//! Recorded bytes that no release may change.
+
+mod commands;
+mod options;
