@@ -81,6 +81,10 @@ export type JobOptions = Optional<{
    * Excludes `retries`. `RetryAfter` and an abort by a stopping worker also fail the job.
    */
   atMostOnce: boolean;
+  /** For a job that `raftq worker --exec` runs: the exit codes that mean success. Default 0. */
+  okCodes: readonly number[];
+  /** For a job that `raftq worker --exec` runs: the exit codes that fail it without a retry. */
+  finalCodes: readonly number[];
   /** How many of its worker's slots the job takes. Default 1. */
   slots: number;
   /**
@@ -255,6 +259,7 @@ export const groupName = label(GROUP_BYTES_MAX);
 export const uniqueKey = label(UNIQUE_BYTES_MAX);
 const tag = matching(/^[\w.=:/-]{1,64}$/, '1 to 64 of the characters A-Z a-z 0-9 . _ - = : /');
 const tags = list(tag, 16);
+const exitCodes = list(integer(0, 255), 256);
 const path = text(4096);
 
 /** Never shows the value, which may be a secret. */
@@ -371,6 +376,8 @@ const JOB = {
   killAfter: durationIn(0, 3_600_000),
   lease,
   atMostOnce: boolean,
+  okCodes: exitCodes,
+  finalCodes: exitCodes,
   slots: integer(1, SLOTS_MAX),
   need,
   ttl: durationIn(1),
@@ -485,6 +492,14 @@ export function checkCombination(call: string, options: CheckedSubmit): void {
     throw new TypeError(
       `${call}: \`retries\` is ${options.retries}, but a job with \`atMostOnce\` never runs ` +
         'again: set `retries` to 0',
+    );
+  }
+  const okCodes = options.okCodes?.length ? options.okCodes : [0];
+  const both = options.finalCodes?.find((code) => okCodes.includes(code));
+  if (both !== undefined) {
+    throw new TypeError(
+      `${call}: exit code ${both} means success: remove it from \`finalCodes\`, ` +
+        'or change `okCodes`',
     );
   }
   if (options.uniqueUntil === 'started' && options.uniqueFor !== undefined) {

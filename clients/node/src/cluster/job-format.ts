@@ -64,6 +64,8 @@ export function jobLine(job: Omit<NewJob, 'id'>, id?: string): Record<string, un
     'lease': job.lease === 'auto' ? job.lease : undefined,
     'lease_ms': job.lease === 'auto' ? undefined : job.lease,
     'at-most-once': job.atMostOnce ? true : undefined,
+    'ok-codes': job.okCodes,
+    'final-codes': job.finalCodes,
     'slots': job.slots === 1 ? undefined : job.slots,
     'need': job.need && !isEmpty(job.need) ? job.need : undefined,
     'retries': job.retries,
