@@ -710,8 +710,12 @@ row(
 
 
 def backlogged(effect: str, until: str) -> Op:
-    """A child that does not get to its work before this event."""
-    return if_seen(until, [do(effect)], [RETRY_AFTER])
+    """A child that does not get to its work before this event.
+
+    An attempt that was assigned just before a cancel may still see the event. The sleep stops that
+    attempt, so the effect shows that the cluster has assigned the child again.
+    """
+    return if_seen(until, [sleep("backlog"), do(effect)], [RETRY_AFTER])
 
 
 def card_child(child: Op, **timeout: int) -> Ops:
