@@ -203,6 +203,17 @@ impl Builder {
         Ok(self)
     }
 
+    /// Replaces the token with a worker's token for submits, if the environment has one.
+    #[cfg(feature = "server")]
+    pub(crate) fn load_submit_token(
+        mut self,
+        warn: &mut dyn FnMut(String),
+    ) -> Result<Self, CredentialError> {
+        let variables = ["RAFTQ_SUBMIT_TOKEN", "RAFTQ_SUBMIT_TOKEN_FILE"];
+        self.token = credentials::load_token_from_env(variables, warn)?.unwrap_or(self.token);
+        Ok(self)
+    }
+
     /// Replaces the system's name resolver. The function receives `HOST:PORT` and may block. The
     /// client keeps using the previous result until a new lookup succeeds.
     #[must_use]
@@ -266,7 +277,7 @@ impl Client {
     }
 
     /// Returns this client's token, unless `connection` has the same.
-    #[cfg(any(feature = "json", feature = "server"))]
+    #[cfg(feature = "json")]
     pub(crate) fn token_to_present_through(&self, connection: &Self) -> Option<Secret> {
         self.pool.token().filter(|token| connection.pool.token().as_ref() != Some(token))
     }

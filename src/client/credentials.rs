@@ -90,15 +90,26 @@ impl<T: Clone> Credential<T> {
 pub(crate) fn load_token(
     warn: &mut dyn FnMut(String),
 ) -> Result<Credential<Secret>, CredentialError> {
-    if let Some(text) = nonempty_env_var("RAFTQ_TOKEN") {
-        let token = parse_token(text.to_string_lossy().trim(), "RAFTQ_TOKEN")?;
-        return Ok(Credential::fixed(Some(token)));
+    if let Some(token) = load_token_from_env(["RAFTQ_TOKEN", "RAFTQ_TOKEN_FILE"], warn)? {
+        return Ok(token);
     }
-    match Location::from_env_var("RAFTQ_TOKEN_FILE").or_else(|| Location::in_settings_dir("token"))
-    {
+    match Location::in_settings_dir("token") {
         Some(file) => Credential::load(TokenFile(file), warn),
         None => Ok(Credential::fixed(None)),
     }
+}
+
+/// Reads a token from the first variable, or else from the file that the second one names.
+pub(super) fn load_token_from_env(
+    [variable, file_variable]: [&'static str; 2],
+    warn: &mut dyn FnMut(String),
+) -> Result<Option<Credential<Secret>>, CredentialError> {
+    if let Some(text) = nonempty_env_var(variable) {
+        let token = parse_token(text.to_string_lossy().trim(), variable)?;
+        return Ok(Some(Credential::fixed(Some(token))));
+    }
+    let file = Location::from_env_var(file_variable);
+    file.map(|file| Credential::load(TokenFile(file), warn)).transpose()
 }
 
 /// Finds the CA and client certificates in the environment or the settings directory.

@@ -16,6 +16,7 @@ mod natural_time;
 pub mod new_job;
 pub mod number;
 pub mod queue_rules;
+pub(crate) mod raw_json;
 pub(crate) mod resources;
 pub mod schedule;
 pub(crate) mod schema;

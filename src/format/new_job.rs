@@ -2,11 +2,12 @@
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use serde::de::{DeserializeOwned, IgnoredAny};
+use serde::de::IgnoredAny;
 use serde_path_to_error::Segment;
 
 use crate::format::input_limits;
 use crate::format::job_options::JobOptions;
+use crate::format::raw_json::raw_member_value;
 use crate::jobs::job::{Body, NewJob};
 use crate::types::{JobId, QueueName};
 
@@ -59,33 +60,14 @@ pub fn read_from_line(text: &[u8], line: u64) -> Result<JobOptions, String> {
 
 /// Extracts a non-string payload verbatim, without rounding numbers or reordering keys. The payload
 /// is replaced with spaces, so that the following text keeps its position.
-///
-/// This function avoids `serde_json`'s `RawValue`. With that feature enabled, every `Value` parses
-/// a special key as nested JSON, with no depth limit.
 fn extract_raw_payload(text: &[u8]) -> Option<(String, &str)> {
     let text = str::from_utf8(text).ok()?;
-    let mut rest = text.trim_start().strip_prefix('{')?;
-    loop {
-        let (key, behind) = parse_leading_value::<String>(rest)?;
-        let start = behind.trim_start().strip_prefix(':')?.trim_start();
-        let (IgnoredAny, behind) = parse_leading_value(start)?;
-        if key == "payload" && !start.starts_with(['"', 'n']) {
-            let payload = start.get(..start.len() - behind.len())?;
-            let blanks: String =
-                payload.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
-            return Some((
-                format!("{}\"\"{}{behind}", text.strip_suffix(start)?, blanks.replacen(' ', "", 2)),
-                payload,
-            ));
-        }
-        rest = behind.trim_start().strip_prefix(',')?;
-    }
-}
-
-/// Parses the JSON value at the start of `text`, and returns it with the remaining text.
-pub(crate) fn parse_leading_value<T: DeserializeOwned>(text: &str) -> Option<(T, &str)> {
-    let mut values = serde_json::Deserializer::from_str(text).into_iter();
-    Some((values.next()?.ok()?, text.get(values.byte_offset()..)?))
+    let payload = raw_member_value(text, "payload").filter(|it| !it.starts_with(['"', 'n']))?;
+    let (before, rest) = text.split_at_checked(payload.as_ptr().addr() - text.as_ptr().addr())?;
+    let blanks: String =
+        payload.bytes().map(|byte| if byte == b'\n' { '\n' } else { ' ' }).collect();
+    let behind = rest.get(payload.len()..)?;
+    Some((format!("{before}\"\"{}{behind}", blanks.replacen(' ', "", 2)), payload))
 }
 
 /// Builds a job, using `queue` and `defaults` for unspecified values.

@@ -139,6 +139,11 @@ impl EquipmentArgs {
         hung_paths::run_with_path_timeout("--output-dir", dir, move || work(&owned))
     }
 
+    /// Returns the resources of `--resource`. `memory_bytes` is the most that jobs may use.
+    pub(crate) fn resources(&self, memory_bytes: Option<u64>) -> Result<Resources, String> {
+        self.declared_resources(memory_bytes, gpus::detect)
+    }
+
     pub(crate) fn has_resources(&self) -> bool {
         !self.resources.is_empty()
     }
@@ -189,7 +194,7 @@ impl EquipmentArgs {
             created.transpose()?;
         }
         Ok(WorkerSetup {
-            resources: self.declared_resources(memory_bytes, gpus::detect)?,
+            resources: self.resources(memory_bytes)?,
             selection: Selection::default(),
             files,
             is_never_cloned: self.never_cloned,

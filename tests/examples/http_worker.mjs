@@ -1,4 +1,11 @@
-// A worker that uses only the HTTP API, as docs/http-workers.md describes it.
+// A worker that uses only the HTTP API, as docs/http-workers.md describes it. For an application,
+// use the Node.js package.
+//
+// Put your code in `work`, and pass `signal` to every operation that it awaits. If it does not stop
+// within `kill_after` of the abort, the worker exits with code 1. A handler that blocks the event
+// loop also blocks the heartbeats, so move synchronous work of more than 1 s to a thread or a child
+// process. To reach a remote node, use `https` and add an `authorization` header in `ask`.
+// On SIGTERM, the worker finishes its job and exits with code 0.
 // Usage: node http_worker.mjs NAME QUEUE
 
 import { randomBytes, randomInt } from 'node:crypto';

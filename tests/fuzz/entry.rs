@@ -52,7 +52,7 @@ use tokio_util::codec::{Decoder, Encoder};
 
 use super::meter;
 
-pub(crate) const TARGETS: [(&str, fn(&[u8])); 20] = [
+pub(crate) const TARGETS: [(&str, fn(&[u8])); 21] = [
     ("backup", backup_file),
     ("bulk", bulk),
     ("command", log_command),
@@ -71,6 +71,7 @@ pub(crate) const TARGETS: [(&str, fn(&[u8])); 20] = [
     ("reply", reply),
     ("request", request),
     ("snapshot", snapshot),
+    ("stdio", typed::stdio_lines),
     ("text", text_mode),
     ("value", typed::value),
 ];

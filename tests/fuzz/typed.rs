@@ -1,10 +1,11 @@
-//! Entry points for user input: times, schedules, ids, crontabs and job files. Memory is not
-//! counted.
+//! Entry points for user input: times, schedules, ids, crontabs, job files and an
+//! application's lines. Memory is not counted.
 
-use std::io::Read;
+use std::io::{BufReader, Read};
 
 use raftq::cli::submit::batch_lines::{Defaults, Form, Items};
 use raftq::cli::support::text_stream::decode_lines;
+use raftq::cli::worker::stdio::input::{Line, read_line};
 use raftq::format::crontab::{self, Item, UserColumn};
 use raftq::format::job_options::JobOptions;
 use raftq::format::job_references::Named;
@@ -97,5 +98,24 @@ struct ByteByByte<'a>(&'a [u8]);
 impl Read for ByteByByte<'_> {
     fn read(&mut self, into: &mut [u8]) -> std::io::Result<usize> {
         self.0.by_ref().take(1).read(into)
+    }
+}
+
+/// Reads the lines of `worker --stdio`. They must not depend on how a pipe splits them, and a lower
+/// limit must not make a line a success.
+pub(super) fn stdio_lines(input: &[u8]) {
+    let (limit, text) = first(input);
+    let read = |buffer_bytes, bytes_max| {
+        let mut pipe = BufReader::with_capacity(buffer_bytes, text);
+        let mut is_open = true;
+        let lines = std::iter::from_fn(|| read_line(&mut pipe, bytes_max));
+        lines.take_while(|it| std::mem::replace(&mut is_open, it.is_ok())).collect::<Vec<_>>()
+    };
+    let (whole, limited) = (read(text.len() + 1, text.len()), read(7, limit.into()));
+    assert_eq!(whole, read(1, text.len()));
+    for (whole, limited) in whole.iter().zip(&limited) {
+        if let Ok(Line::RunEnd(_, Ok(_)) | Line::StepEnd(_, _, Ok(_))) = limited {
+            assert_eq!(whole, limited);
+        }
     }
 }

@@ -9,6 +9,7 @@ import contextlib
 import json
 import os
 import re
+import shutil
 import socket
 import sys
 from collections import Counter
@@ -21,14 +22,15 @@ sys.path.append(str(Path(__file__).resolve().parents[1] / "support"))
 
 from cluster import Cluster, Process, end_on_signals, free_ports, request, until
 
-PAGE = (Path(__file__).resolve().parents[2] / "docs/any-language.md").read_text()
+ROOT = Path(__file__).resolve().parents[2]
+PAGE = (ROOT / "docs/any-language.md").read_text()
 
-# A new block on the page fails here, until it has a name and a check.
-SUBMIT, PROGRAM, PROGRAM_WORKER, FORWARD, HANDLER, FORWARD_WORKER = re.findall(
+# A new block on the page fails here, until it has a name and a check. `stdio.py` checks the lines.
+GO_SERVICE, _JOBS, _REQUESTS, SUBMIT, FORWARD, HANDLER, FORWARD_WORKER = re.findall(
     r"^```\S+\n(.*?)^```", PAGE, re.MULTILINE | re.DOTALL
 )
 
-WORDS_MAX = 500
+WORDS_MAX = 1000
 JOBS_PER_OUTAGE = 50
 MEASURED_JOBS = 500
 DEADLINE_S = 300
@@ -95,9 +97,10 @@ class Site(Cluster):
         self.env |= {
             "PATH": f"{self.folder}/bin:{os.environ['PATH']}",
             "GOCACHE": str(self.folder / "go-cache"),
+            "CGO_ENABLED": "0",
             "JOB_SECRET": os.urandom(16).hex(),
         }
-        files = {"mail.go": PROGRAM, "forward.sh": FORWARD, "app.php": APPLICATION, "sent": ""}
+        files = {"forward.sh": FORWARD, "app.php": APPLICATION, "sent": ""}
         for name, text in files.items():
             (self.folder / name).write_text(text)
         self.deploy(HANDLER)
@@ -195,11 +198,10 @@ def measure(site: Site, name: str, *processes: Process) -> None:
     print(f"{name}: {seconds / MEASURED_JOBS * 1000:.1f} ms of CPU time per job", flush=True)
 
 
-def check_program(site: Site) -> None:
-    with site.worker(PROGRAM_WORKER) as worker:
-        assert site.finished(site.submit_example())["stdout"] == "sent to ada\n"
-        assert "cannot unmarshal" in site.finished(site.submit([]), "failed")["output"]
-        measure(site, "Go program", worker)
+def check_go_service(site: Site) -> None:
+    shutil.copy(ROOT / "clients/stdio/worker.go", site.folder)
+    script = site.start("service", "sh", "-ec", f"{GO_SERVICE}\nkill $! && wait $!")
+    assert script.exit_code(DEADLINE_S) == 0 and '"label for receipt ' in script.log(), script.log()
 
 
 def check_outages(site: Site, php: Process) -> Process:
@@ -289,7 +291,7 @@ def check_web_application(site: Site) -> None:
 def main(binary: str) -> None:
     end_on_signals()
     assert len(PAGE.split()) <= WORDS_MAX, f"the page has {len(PAGE.split())} words"
-    for check in (check_web_application, check_program):
+    for check in (check_web_application, check_go_service):
         with Site(binary) as site:
             check(site)
 

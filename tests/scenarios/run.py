@@ -2,8 +2,10 @@
 """Runs the worker scenarios against the Python, Node.js and Rust task libraries.
 
 The rows about the end of a grace period also run with async tasks, process tasks and commands.
-Those about waits add an HTTP worker and the test queues of Python and Node.js.
+Those about waits add an HTTP worker and the test queues of Python and Node.js. The examples of
+`worker --stdio` count as libraries, and `stdio.py` tests the lines themselves.
 
+It needs Go, a JDK, Gson and Ruby.
 Run it with a Python that has msgpack, after `cargo build --bins --example scenario_worker` and
 `npm ci && npm run build` in clients/node.
 """
@@ -26,10 +28,12 @@ import declarations
 import repeats
 import replays
 import rounds
+import stdio
 import wait_examples
 import waits
 from deploys import COMMAND_TABLE, TASK_TABLE
 from scenarios import TABLE
+from stdio_examples import LANGUAGES, build, environment, example_library
 from world import Library, World
 
 HERE = Path(__file__).resolve().parent
@@ -50,6 +54,10 @@ TABLES = {
 CHILD_MODULES = (children, child_ends, child_limits, child_trees, child_rules, child_examples)
 for module in (declarations, repeats, replays, rounds, wait_examples, *CHILD_MODULES):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
+# `worker --stdio` is built on the Rust library. Only the Go tasks include `phases` and `waits`.
+TABLES["go"] = {name: it for name, it in TABLES["rust"].items() if name != "waits/examples"}
+TABLES["java"] = TABLES["ruby"] = {name: it for name, it in TABLE.items() if name not in TASK_TABLE}
+TABLES["stdio"] = stdio.TABLE
 
 
 def existing(path: Path) -> str:
@@ -62,6 +70,15 @@ def library(name: str, options: argparse.Namespace) -> Library:
     if name == "rust":
         worker = options.rust_worker or options.raftq.parent / "../debug/examples/scenario_worker"
         return Library(name, [existing(worker), "{grace}"], {})
+    if name in LANGUAGES:
+        return example_library(name, existing(options.raftq))
+    if name == "stdio":
+        # Concurrent rows must find the examples built.
+        for language, has_tasks in itertools.product(LANGUAGES, (True, False)):
+            build(language, has_tasks)
+        env = environment(existing(options.raftq))
+        env = env | {"PYTHONPATH": existing(options.python_package)}
+        return Library(name, [], env | {"SCENARIO_NODE_PACKAGE": existing(options.node_package)})
     if name == "shell":
         command = [existing(options.raftq), "worker", "--commands", "--grace", "{grace}s"]
         return Library(name, command, {})

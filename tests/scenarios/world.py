@@ -33,6 +33,8 @@ class Library:
     # The worker's command line, in which {grace} stands for a number of seconds.
     command: list[str]
     env: dict[str, str]
+    # For a worker whose own default is one slot.
+    default_slots: int = 0
 
 
 def expect(actual: object, expected: object) -> None:
@@ -170,6 +172,7 @@ class World(Cluster):
     def worker(self, version: str = "old", grace: int = 60, slots: int = 0) -> Process:
         self._worker_count += 1
         command = [word.replace("{grace}", str(grace)) for word in self.library.command]
+        slots = slots or self.library.default_slots
         command += ["--slots", str(slots)] if slots else []
         env = {"RAFTQ_ADDRS": ",".join(self.peers.values()), "SCENARIO_VERSION": version}
         return self.spawn(f"worker-{self._worker_count}", command, self.library.env | env)

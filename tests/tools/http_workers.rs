@@ -1,4 +1,4 @@
-//! Runs the example workers of `docs/http-workers.md`.
+//! Runs the examples of `docs/http-workers.md`.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -24,11 +24,6 @@ pub(crate) fn tests() -> Vec<Test> {
         }
         [CURL, JQ] => {
             introductory_script_completes_a_job,
-            worker_in_a_shell_skips_a_dead_first_node,
-            worker_in_a_shell_reports_results_and_fails_jobs_with_bad_results,
-            worker_in_a_shell_gets_a_binary_payload,
-            worker_in_a_shell_kills_a_command_that_ignores_its_timeout,
-            worker_in_a_shell_obeys_timeouts_cancellation_and_sigterm,
         }
     }
 }
@@ -59,24 +54,14 @@ impl Drop for Running {
     }
 }
 
-/// An example of the page, and how tests replace its handler with one that the payload controls.
-///
-/// The replacement also logs requests to the file `requests`, and adds an unknown key to a report
-/// of the output `bad`, so that the node rejects it.
-struct Example {
-    program: &'static str,
-    extension: &'static str,
-    source: fn() -> &'static str,
-    handler: &'static str,
-    test_handler: &'static str,
-}
+const SOURCE: &str = include_str!("../examples/http_worker.mjs");
 
-const NODE: Example = Example {
-    program: "node",
-    extension: "mjs",
-    source: || include_str!("../examples/http_worker.mjs"),
-    handler: "  return `did ${job.payload}`;\n}",
-    test_handler: r#"
+const HANDLER: &str = "  return `did ${job.payload}`;\n}";
+
+/// Replaces the example's handler with one that the payload controls. It also logs requests to the
+/// file `requests`, and adds an unknown key to a report of the output `bad`, so that the node
+/// rejects it.
+const TEST_HANDLER: &str = r#"
   return eval(`(async () => ${job.payload})()`);
 }
 import fs from 'node:fs';
@@ -88,55 +73,27 @@ globalThis.fetch = (url, request) => {
 async function gate(name, signal) {
   fs.writeFileSync(`${name}.started`, '');
   while (!fs.existsSync(name)) await sleep(20, null, { signal });
-}"#,
-};
+}"#;
 
-const SHELL: Example = Example {
-    program: "sh",
-    extension: "sh",
-    source: || code("`sh worker.sh NAME QUEUE`"),
-    handler: "work='tr a-z A-Z'",
-    test_handler: r#"
-curl() {
-  echo "$8 $7" >>requests
-  command curl "$1" "$2" "$3" "$4" "$5" "$6" "$(echo "$7" | sed 's/"YmFk"/"", "unknown": 1/')" "$8"
+/// Starts a node, and the worker with the test handler.
+fn start_scripted() -> (Cluster, Running) {
+    let cluster = Cluster::start("web worker", 1, &["--slots", "0"]);
+    assert!(SOURCE.contains(HANDLER), "the example's handler has changed");
+    let worker = spawn(&cluster, &SOURCE.replace(HANDLER, TEST_HANDLER), "scripted");
+    (cluster, worker)
 }
-work='gate() { : >$1.started; until [ -e $1 ] || [ ! -e $1.started ]; do sleep 0.05; done; }
-eval "$(cat)"'"#,
-};
 
-impl Example {
-    fn source(&self) -> &'static str {
-        (self.source)()
-    }
-
-    /// Starts the worker as it is written.
-    fn start(&self, cluster: &Cluster, name: &str) -> Running {
-        self.spawn(cluster, self.source(), name)
-    }
-
-    /// Starts a node, and the worker with the test handler.
-    fn start_scripted(&self) -> (Cluster, Running) {
-        let cluster = Cluster::start("web worker", 1, &["--slots", "0"]);
-        assert!(self.source().contains(self.handler), "the example's handler has changed");
-        let source = self.source().replace(self.handler, self.test_handler);
-        let worker = self.spawn(&cluster, &source, "scripted");
-        (cluster, worker)
-    }
-
-    fn spawn(&self, cluster: &Cluster, source: &str, name: &str) -> Running {
-        let file = cluster.dir().join(format!("worker.{}", self.extension));
-        fs::write(&file, source).unwrap();
-        let child = Command::new(self.program)
-            .arg(&file)
-            .args([name, "mail"])
-            .env("RAFTQ_ADDRS", cluster.addrs())
-            .env("TMPDIR", cluster.dir())
-            .current_dir(cluster.dir())
-            .process_group(0)
-            .spawn();
-        Running(child.unwrap())
-    }
+fn spawn(cluster: &Cluster, source: &str, name: &str) -> Running {
+    let file = cluster.dir().join("worker.mjs");
+    fs::write(&file, source).unwrap();
+    let child = Command::new("node")
+        .arg(&file)
+        .args([name, "mail"])
+        .env("RAFTQ_ADDRS", cluster.addrs())
+        .current_dir(cluster.dir())
+        .process_group(0)
+        .spawn();
+    Running(child.unwrap())
 }
 
 fn submit_one(cluster: &Cluster, payload: &str, options: &[&str]) -> String {
@@ -196,7 +153,7 @@ fn assert_drains(cluster: &Cluster, worker: &mut Running, name: &str) {
 fn worker_in_node_js_completes_a_thousand_jobs_through_a_leader_kill() {
     let mut cluster = Cluster::start("web node.js", 3, &["--slots", "0"]);
     submit(&cluster, 1000);
-    let mut worker = NODE.start(&cluster, "mailer");
+    let mut worker = spawn(&cluster, SOURCE, "mailer");
     wait_for_completed(&cluster, 100);
     let leader = cluster.leader();
     cluster.kill(leader);
@@ -219,41 +176,18 @@ fn introductory_script_completes_a_job() {
     assert!(jobs.len() == 1 && jobs[0]["output"] == "sent", "{jobs:?} after {done:?}");
 }
 
-fn worker_in_a_shell_skips_a_dead_first_node() {
-    let mut cluster = Cluster::start("web shell", 3, &["--slots", "0"]);
-    cluster.kill(1);
-    submit(&cluster, 3);
-    let mut worker = SHELL.start(&cluster, "sheller");
-    let jobs = until("all are done", || {
-        let jobs = completed(&cluster);
-        (jobs.len() == 3).then_some(jobs)
-    });
-    let done: BTreeSet<&str> = jobs.iter().map(|job| job["output"].as_str().unwrap()).collect();
-    assert_eq!(done, BTreeSet::from(["JOB 0", "JOB 1", "JOB 2"]));
-    assert_drains(&cluster, &mut worker, "sheller");
-}
-
-/// Returns the result that an example, as it is written, gives for a payload that is not UTF-8.
-fn result_of_binary_payload(example: &Example) -> Vec<u8> {
+fn worker_in_node_js_gets_a_binary_payload() {
     let cluster = Cluster::start("web binary", 1, &["--slots", "0"]);
     let file = cluster.dir().join("payload");
     fs::write(&file, b"\xff\0abc").unwrap();
-    let _worker = example.start(&cluster, "binary");
+    let _worker = spawn(&cluster, SOURCE, "binary");
     let id = submit_one(&cluster, &format!("@{}", file.display()), &[]);
     cluster.ok(&["wait", &id]);
-    cluster.raftq(&["result", &id]).stdout
-}
-
-fn worker_in_node_js_gets_a_binary_payload() {
-    assert_eq!(result_of_binary_payload(&NODE), "did \u{fffd}\0abc".as_bytes());
-}
-
-fn worker_in_a_shell_gets_a_binary_payload() {
-    assert_eq!(result_of_binary_payload(&SHELL), b"\xff\0ABC");
+    assert_eq!(cluster.raftq(&["result", &id]).stdout, "did \u{fffd}\0abc".as_bytes());
 }
 
 fn worker_in_node_js_reports_results_and_fails_jobs_with_bad_results() {
-    let (cluster, _worker) = NODE.start_scripted();
+    let (cluster, _worker) = start_scripted();
     assert_completes(&cluster, "({ sent: [1] })", r#"{"sent":[1]}"#);
     assert_completes(&cluster, "undefined", "");
     assert_completes(&cluster, "Buffer.from('bytes')", "bytes");
@@ -265,25 +199,10 @@ fn worker_in_node_js_reports_results_and_fails_jobs_with_bad_results() {
     assert_fails(&cluster, "'bad'", &[], "the report was rejected with 400");
 }
 
-fn worker_in_a_shell_reports_results_and_fails_jobs_with_bad_results() {
-    let (cluster, _worker) = SHELL.start_scripted();
-    assert_completes(&cluster, "printf %16383s; echo", &format!("{}\n", " ".repeat(16383)));
-    assert_fails(&cluster, "printf %16385s", &[], "the result has 16385 bytes");
-    assert_fails(&cluster, "printf bad", &[], "the report was rejected with 400");
-    assert_eq!(finished(&cluster, &submit_one(&cluster, "exit 3", &[]))["exit_code"], 3);
-}
-
 fn worker_in_node_js_obeys_timeouts_cancellation_and_sigterm() {
-    obeys_timeouts_cancellation_and_sigterm(&NODE, |name| format!("gate('{name}', signal)"));
-}
-
-fn worker_in_a_shell_obeys_timeouts_cancellation_and_sigterm() {
-    obeys_timeouts_cancellation_and_sigterm(&SHELL, |name| format!("gate {name}"));
-}
-
-/// `gate` makes a payload that runs until a file of the given name exists.
-fn obeys_timeouts_cancellation_and_sigterm(example: &Example, gate: fn(&str) -> String) {
-    let (cluster, mut worker) = example.start_scripted();
+    // This payload runs until a file of the given name exists.
+    let gate = |name: &str| format!("gate('{name}', signal)");
+    let (cluster, mut worker) = start_scripted();
     let file = |name: &str| cluster.dir().join(name);
     let start = |name: &str| {
         let id = submit_one(&cluster, &gate(name), &[]);
@@ -309,26 +228,15 @@ fn obeys_timeouts_cancellation_and_sigterm(example: &Example, gate: fn(&str) -> 
     assert_eq!(cluster.json(&["get", &next])["status"], "pending");
 }
 
-fn worker_in_a_shell_kills_a_command_that_ignores_its_timeout() {
-    let (cluster, _worker) = SHELL.start_scripted();
-    let payload = r#"sh -c 'trap "" TERM; echo $$ >pid; exec sleep 60'; :"#;
-    assert_fails(&cluster, payload, &["--job-timeout", "5s", "--kill-after", "100ms"], "");
-    let pid = fs::read_to_string(cluster.dir().join("pid")).unwrap();
-    until("the command is gone", || {
-        let stat = fs::read_to_string(format!("/proc/{}/stat", pid.trim()));
-        (!stat.is_ok_and(|stat| !stat.contains(") Z "))).then_some(())
-    });
-}
-
 fn worker_in_node_js_exits_if_a_handler_ignores_its_timeout() {
-    let (cluster, mut worker) = NODE.start_scripted();
+    let (cluster, mut worker) = start_scripted();
     let options = ["--job-timeout", "100ms", "--kill-after", "100ms"];
     assert_fails(&cluster, "new Promise(() => {})", &options, "timed out after 100 ms");
     assert_eq!(until("the worker exits", || worker.0.try_wait().unwrap()).code(), Some(1));
 }
 
 fn worker_in_node_js_keeps_a_leased_job_through_an_outage() {
-    let (mut cluster, worker) = NODE.start_scripted();
+    let (mut cluster, worker) = start_scripted();
     let id = submit_one(&cluster, "gate('end', signal)", &["--lease", "5m", "--at-most-once"]);
     until("the job starts", || cluster.dir().join("end.started").exists().then_some(()));
     let signal = |name: &str| {
@@ -351,7 +259,7 @@ fn worker_in_node_js_keeps_a_leased_job_through_an_outage() {
 }
 
 fn worker_in_node_js_stops_a_job_whose_lease_expires() {
-    let (mut cluster, _worker) = NODE.start_scripted();
+    let (mut cluster, _worker) = start_scripted();
     let payload = "gate('never', signal).finally(() => fs.writeFileSync('stopped', ''))";
     let id = submit_one(&cluster, payload, &["--lease", "8s", "--at-most-once"]);
     until("the job starts", || cluster.dir().join("never.started").exists().then_some(()));

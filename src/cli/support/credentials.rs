@@ -33,6 +33,11 @@ pub fn client() -> Result<Builder, Failure> {
     Client::builder().load_credentials(&mut warn_unless_repeated).map_err(to_failure)
 }
 
+/// Like [`client`], with the token that a worker uses to submit jobs.
+pub(in crate::cli) fn submitting_client() -> Result<Builder, Failure> {
+    client()?.load_submit_token(&mut warn_unless_repeated).map_err(to_failure)
+}
+
 /// Returns the current credentials, for code that opens its own connections.
 ///
 /// # Errors

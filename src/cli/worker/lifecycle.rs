@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use futures::channel::oneshot;
-use signal_hook::consts::SIGHUP;
+use signal_hook::consts::{SIGHUP, SIGINT};
 
-use crate::cli::support::exit::narrate;
+use crate::cli::support::exit::{Exit, narrate};
 use crate::client::worker_protocol::StopReport;
 use crate::node::container;
 use crate::node::systemd::Notifier;
@@ -15,25 +15,12 @@ use crate::worker::stop_signals;
 
 pub(super) struct Lifecycle {
     notifier: Notifier,
-    /// The first and the second SIGTERM or SIGINT.
     stop_signals: [oneshot::Receiver<i32>; 2],
 }
 
 impl Lifecycle {
     pub(super) fn start() -> Result<Self, String> {
-        let [(first, first_heard), (second, second_heard)] = [(); 2].map(|()| oneshot::channel());
-        let mut senders = [first, second].into_iter();
-        stop_signals::listen(move |signal| {
-            if signal == SIGHUP {
-                narrate(
-                    "raftq: SIGHUP: new connections use the current token and certificate files; \
-                     settings need a restart",
-                );
-            } else if let Some(sender) = senders.next() {
-                let _nobody_waits = sender.send(signal).is_err();
-            }
-        })?;
-        Ok(Self { notifier: Notifier::start(), stop_signals: [first_heard, second_heard] })
+        Ok(Self { stop_signals: listen_for_stop_signals()?, notifier: Notifier::start() })
     }
 
     /// Reports that the worker is ready, and blocks until it has stopped. After a second signal,
@@ -61,4 +48,31 @@ impl Lifecycle {
     pub(super) fn notify_systemd_of_failure(&self, why: &str) {
         self.notifier.notify_failed(why);
     }
+}
+
+/// Returns the first and the second SIGTERM or SIGINT.
+pub(super) fn listen_for_stop_signals() -> Result<[oneshot::Receiver<i32>; 2], String> {
+    let [(first, first_heard), (second, second_heard)] = [(); 2].map(|()| oneshot::channel());
+    let mut senders = [first, second].into_iter();
+    stop_signals::listen(move |signal| {
+        if signal == SIGHUP {
+            narrate(
+                "raftq: SIGHUP: new connections use the current token and certificate files; \
+                     settings need a restart",
+            );
+        } else if let Some(sender) = senders.next() {
+            let _nobody_waits = sender.send(signal).is_err();
+        }
+    })?;
+    Ok([first_heard, second_heard])
+}
+
+/// Returns the exit code after a second signal. The worker does not notify the cluster, as if it
+/// were killed.
+pub(super) fn exit_after_second_signal(signal: Option<i32>) -> Exit {
+    log::warn!(
+        "received a second signal, exiting now; running jobs will be reassigned in about 3 s, or \
+         after their leases",
+    );
+    if signal == Some(SIGINT) { Exit::Interrupted } else { Exit::Terminated }
 }

@@ -1,10 +1,11 @@
-//! The `worker` subcommand: runs command jobs or a command for each payload, and manages running
-//! workers.
+//! The `worker` subcommand: runs command jobs, a command for each payload or an application's
+//! handlers, and manages running workers.
 
 mod commands;
 pub mod exec;
 mod forget;
 mod lifecycle;
+pub mod stdio;
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -12,7 +13,6 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use signal_hook::consts::SIGINT;
 
 use crate::cli::support::change_wait::ChangeWait;
 use crate::cli::support::deadline::Deadline;
@@ -24,8 +24,9 @@ use crate::cli::support::session::{Session, failure_of};
 use crate::cli::worker::commands::{CommandFlags, CommandOptions};
 use crate::cli::worker::exec::{ExecHost, WORDS_BYTES_MAX, create_and_lock_dir, look_up};
 use crate::cli::worker::forget::ForgetArgs;
-use crate::cli::worker::lifecycle::Lifecycle;
+use crate::cli::worker::lifecycle::{Lifecycle, exit_after_second_signal, listen_for_stop_signals};
 use crate::cli::workers::{self, WorkersArgs};
+use crate::client::worker::Worker;
 use crate::client::worker::output_server::OutputServer;
 use crate::client::worker_protocol::{StopReason, StopReport};
 use crate::clock;
@@ -55,6 +56,7 @@ use crate::worker::working_directory;
         raftq worker --commands --dedicated --resource gpu=0,1\n  \
         raftq worker --queue mail --slots 8 --exec ./send-mail\n  \
         raftq worker --queue thumbs --tag gpu --name thumbs-1 --exec ./thumb 64\n  \
+        raftq worker --queue mail --slots 8 --stdio    as the child of your application\n  \
         raftq worker list\n  \
         raftq worker quiet thumbs-1         assign it no more jobs, even after a restart\n  \
         raftq worker resume thumbs-1        undo quiet or drain\n  \
@@ -131,6 +133,19 @@ pub struct WorkerArgs {
     #[arg(short, long)]
     pub verbose: bool,
 
+    /// Exchange JSON lines with the application that has started this worker, and let it run the
+    /// jobs.
+    ///
+    /// See docs/any-language.md. The application's submits use RAFTQ_SUBMIT_TOKEN or
+    /// RAFTQ_SUBMIT_TOKEN_FILE, if one is set.
+    #[arg(long, conflicts_with_all = stdio::CONFLICTS)]
+    pub stdio: bool,
+
+    /// With --stdio, run only jobs of this task, and leave other tasks' jobs to other workers
+    /// (repeatable).
+    #[arg(long = "task", value_name = "NAME", requires = "stdio")]
+    pub tasks: Vec<String>,
+
     /// The command to run for each job, and its arguments (must come last).
     #[arg(long, value_name = "CMD", num_args = 1.., allow_hyphen_values = true)]
     pub exec: Vec<String>,
@@ -205,6 +220,7 @@ impl WorkerArgs {
 
 pub(crate) fn execute(args: &WorkerArgs, session: &Session, out: &mut Out) -> Outcome {
     match &args.verb {
+        None if args.stdio => run_stdio_worker(args, session),
         None => run_worker(args, session),
         Some(WorkerVerb::Forget(args)) => forget::run(&args.worker, session, out),
         Some(WorkerVerb::List(args)) => workers::run(args, session, out),
@@ -340,7 +356,7 @@ pub(super) fn validate_options(args: &WorkerArgs) -> Result<(), Failure> {
     } else {
         payload_worker_args_error(args)
     };
-    let fault = if let Some(fault) = of_kind {
+    let fault = if let Some(fault) = of_kind.or_else(|| stdio::tasks_error(&args.tasks)) {
         fault
     } else if let Some(fault) = Tags::new(args.tags.iter().cloned()).fault() {
         fault
@@ -381,7 +397,7 @@ fn command_options_error(args: &WorkerArgs, flags: &CommandFlags) -> Option<Stri
 
 fn payload_worker_args_error(args: &WorkerArgs) -> Option<String> {
     let bytes: usize = args.exec.iter().map(|word| word.len() + 8).sum();
-    Some(if args.queues.is_empty() && args.exec.is_empty() {
+    Some(if args.queues.is_empty() && args.exec.is_empty() && !args.stdio {
         "a worker needs a queue and a program (--queue Q --exec CMD), or --commands to run command \
          jobs"
             .into()
@@ -395,8 +411,10 @@ fn payload_worker_args_error(args: &WorkerArgs) -> Option<String> {
         )
     } else if args.queues.iter().collect::<BTreeSet<_>>().len() < args.queues.len() {
         "the same queue is specified twice".into()
-    } else if args.exec.first().is_none_or(String::is_empty) {
-        "a worker needs a command for its jobs: end the command line with --exec CMD ARG...".into()
+    } else if args.exec.first().is_none_or(String::is_empty) && !args.stdio {
+        "a worker needs a command for its jobs: end the command line with --exec CMD ARG..., or \
+         start it from your application with --stdio"
+            .into()
     } else if args.exec.iter().any(|word| word.contains('\0')) {
         "a command cannot contain a zero byte".into()
     } else if bytes > WORDS_BYTES_MAX {
@@ -438,6 +456,28 @@ fn run_worker(args: &WorkerArgs, session: &Session) -> Outcome {
     outcome.inspect_err(|failure| lifecycle.notify_systemd_of_failure(&failure.message))
 }
 
+/// Runs a worker for the application that has started it. Only that reports to a service manager.
+fn run_stdio_worker(args: &WorkerArgs, session: &Session) -> Outcome {
+    let signals = listen_for_stop_signals().map_err(startup_error)?;
+    validate_options(args)?;
+    let name = args.name.clone().unwrap_or_else(random_name);
+    let worker = Worker::new(session.async_client()).name(name.as_str()).grace(args.grace);
+    let worker = args.tags.iter().fold(worker, |worker, tag| worker.tag(tag.as_str()));
+    let memory_bytes = process_tree_memory_limit_bytes();
+    let settings = stdio::Settings {
+        queues: &args.queues,
+        tasks: &args.tasks,
+        resources: args.equipment.resources(memory_bytes).map_err(startup_error)?,
+        slots: args.slots,
+        submitter: session.open_submitter()?,
+        is_verbose: args.verbose,
+    };
+    match stdio::run(worker, settings, signals)? {
+        Ok(report) => report_stop_reason(name.as_str(), &report, &CommandFlags::default(), session),
+        Err(signal) => Ok(exit_after_second_signal(signal)),
+    }
+}
+
 /// Waits for the paths without which the worker could finish no job. [`validate_options`] reports
 /// errors.
 fn await_required_file_systems(args: &WorkerArgs) {
@@ -456,6 +496,10 @@ fn await_required_file_systems(args: &WorkerArgs) {
     }
 }
 
+fn random_name() -> WorkerId {
+    WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("a valid name")
+}
+
 fn startup_error(why: String) -> Failure {
     Failure::other(format!("the worker cannot start: {why}"))
 }
@@ -471,9 +515,7 @@ fn start_worker_and_wait(
     let _lock = args.data.as_deref().map(create_and_lock_dir).transpose().map_err(startup_error)?;
     let name = args.name.clone().unwrap_or_else(|| match flags.commands {
         true => commands::default_name(args.data.is_some()),
-        false => {
-            WorkerId::new(&format!("worker-{:016x}", fastrand::u64(..))).expect("a valid name")
-        }
+        false => random_name(),
     });
     let (client, live) = (session.async_client(), Live::default());
     let config = Config {
@@ -523,14 +565,8 @@ fn start_worker_and_wait(
     ));
     match lifecycle.run_until_stopped(runner) {
         Ok(report) => report_stop_reason(name.as_str(), &report, flags, session),
-        // Exit without notifying the cluster, as if killed. The guard kills the commands.
-        Err(signal) => {
-            log::warn!(
-                "received a second signal, exiting now; running jobs will be reassigned in \
-                 about 3 s, or after their leases",
-            );
-            Ok(if signal == Some(SIGINT) { Exit::Interrupted } else { Exit::Terminated })
-        }
+        // The guard kills the commands.
+        Err(signal) => Ok(exit_after_second_signal(signal)),
     }
 }
 

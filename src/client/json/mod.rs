@@ -164,6 +164,9 @@ pub(super) struct JsonDecodeError {
     pub(super) is_unknown: bool,
 }
 
+/// A function such as [`decode`].
+pub(super) type Decoder<T> = fn(&[u8]) -> Result<T, JsonDecodeError>;
+
 /// Parses exactly one JSON value.
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, JsonDecodeError> {
     let text = crate::text::decode(bytes)

@@ -12,13 +12,13 @@ use crate::client::client::{Client, unexpected_reply};
 use crate::client::error::Error;
 use crate::client::inputs::InputSource;
 use crate::client::job::{Job, new_id};
-use crate::client::json::decode;
+use crate::client::json::{Decoder, decode};
 use crate::client::worker::call_error::CallError;
 use crate::client::worker::checkpoints::to_failure;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
 use crate::client::worker::open_calls::WaitCall;
-use crate::client::worker::test_signals::{TestCall, other_count_error};
+use crate::client::worker::test_attempt::signals::{TestCall, other_count_error};
 use crate::jobs::checkpoints::limits::duplicate_name_error;
 use crate::jobs::job::calls::{
     CallRequest, CallResults, CallsPage, Child, ChildResult, digests_of,
@@ -30,11 +30,11 @@ use crate::types::JobId;
 use crate::wire::message::{Code, Reply, Request};
 
 /// The outcome of each child, or else the error of the whole call.
-type Settled<T> = Result<Vec<Result<T, CallError>>, CallError>;
+pub(crate) type Settled<T> = Result<Vec<Result<T, CallError>>, CallError>;
 
 /// What a call returns.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Shape {
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Shape {
     One,
     /// The results of a list, unless a child has not completed.
     All,
@@ -139,29 +139,54 @@ impl Context {
         timeout: Duration,
     ) -> Result<Settled<T>, Failure> {
         let call = async {
-            let wait = self.build_wait_request(name, timeout);
-            let exclusive = self.begin_wait(&wait).await?;
-            self.step_tracker().mark_has_steps();
-            if !self.checkpoint_cache().lock_state().used.insert(name.into()) {
-                return Err(Failure::final_(duplicate_name_error(name)));
-            }
-            let each = children.into_iter().map(|child| build_child(child, self.id()));
-            let jobs = each.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(name, &why))?;
-            let digests = digests_of(&jobs);
-            let call = CallRequest { jobs, digests, ..CallRequest::new(wait, shape != Shape::One) };
+            let (exclusive, call) = self.begin_call(name, children, shape, timeout).await?;
             let InputSource::Cluster(worker) = self.input_source() else {
                 return self.call_in_test(exclusive, call).await;
             };
-            let count = count_of(&call);
-            let (outcome, first) = self.replay_or_call(exclusive, worker, submitter, call).await?;
-            if let Some(error) = error_of_whole_call(outcome, shape, count)? {
-                return Ok(Err(error));
-            }
-            let results = self.read_results(worker, name, count, first).await?;
-            results.into_iter().map(|it| settle(name, it)).collect::<Result<_, _>>().map(Ok)
+            self.call_in_cluster(exclusive, [worker, submitter], call, shape, decode).await
         };
         // The box keeps the future of every calling handler small.
         Box::pin(call).await.map_err(|error| self.seal_with_error(error))
+    }
+
+    /// Checks that the attempt may make a call, and claims its name.
+    pub(super) async fn begin_call(
+        &self,
+        name: &str,
+        children: Vec<Job>,
+        shape: Shape,
+        timeout: Duration,
+    ) -> Result<(WaitCall, CallRequest), Failure> {
+        let wait = self.build_wait_request(name, timeout);
+        let exclusive = self.begin_wait(&wait).await?;
+        self.step_tracker().mark_has_steps();
+        if !self.checkpoint_cache().lock_state().used.insert(name.into()) {
+            return Err(Failure::final_(duplicate_name_error(name)));
+        }
+        let each = children.into_iter().map(|child| build_child(child, self.id()));
+        let jobs = each.collect::<Result<Vec<_>, _>>().map_err(|why| invalid(name, &why))?;
+        let digests = digests_of(&jobs);
+        Ok((
+            exclusive,
+            CallRequest { jobs, digests, ..CallRequest::new(wait, shape != Shape::One) },
+        ))
+    }
+
+    pub(super) async fn call_in_cluster<T>(
+        &self,
+        exclusive: WaitCall,
+        [worker, submitter]: [&Client; 2],
+        call: CallRequest,
+        shape: Shape,
+        decode: Decoder<T>,
+    ) -> Result<Settled<T>, Failure> {
+        let (name, count) = (Arc::clone(&call.name), count_of(&call));
+        let (outcome, first) = self.replay_or_call(exclusive, worker, submitter, call).await?;
+        if let Some(error) = error_of_whole_call(outcome, shape, count)? {
+            return Ok(Err(error));
+        }
+        let results = self.read_results(worker, &name, count, first).await?;
+        results.into_iter().map(|it| settle(&name, it, decode)).collect::<Result<_, _>>().map(Ok)
     }
 
     /// Returns the outcome of a call, and its first results if they are known.
@@ -378,9 +403,10 @@ fn error_of_whole_call(
 }
 
 /// Decodes the outcome of one child. The outer error fails the job.
-fn settle<T: DeserializeOwned>(
+fn settle<T>(
     name: &str,
     ChildResult { id, status, result, cut, error, .. }: ChildResult,
+    decode: Decoder<T>,
 ) -> Result<Result<T, CallError>, Failure> {
     let status = match status {
         ChildStatus::Purged => return Err(Failure::final_(purged_child_error(name, id))),

@@ -97,21 +97,30 @@ impl Context {
         E: Into<Failure>,
         F: Future<Output = Result<T, E>>,
     {
-        check_name(name)?;
-        let call = StepCall::begin(self, name).await;
-        if let InputSource::Fixed(_) = self.input_source() {
-            // Joined steps must overlap, as they do while they wait for a cluster.
-            yield_now().await;
-        }
         let work = async move {
             let value = work().await.map_err(Into::into)?;
             let value = encode_value(name, &value)?;
             // A value that no later attempt could read must not be saved.
             decode_value::<T>(name, &value).map(|_| value.clone())
         };
+        decode_value(name, &self.step_with_bytes(name, Box::pin(work)).await?)
+    }
+
+    /// Like [`Context::step`], for a value that is already encoded.
+    pub(super) async fn step_with_bytes(
+        &self,
+        name: &str,
+        work: impl Future<Output = Result<Bytes, Failure>>,
+    ) -> Result<Bytes, Failure> {
+        check_name(name)?;
+        let call = StepCall::begin(self, name).await;
+        if let InputSource::Fixed(_) = self.input_source() {
+            // Joined steps must overlap, as they do while they wait for a cluster.
+            yield_now().await;
+        }
         // Nested steps would overflow the stack of an unoptimized program without this box.
         let failure = match call.drive(Box::pin(self.replay_or_run_step(&call, name, work))).await {
-            Ok(Ok(value)) => return decode_value(name, &value),
+            Ok(Ok(value)) => return Ok(value),
             Ok(Err(failure)) => failure,
             Err(error) => return Err(error.into_library_error()),
         };
@@ -151,7 +160,7 @@ impl Context {
         Ok(Cursor { context: self.clone(), name: name.into(), value, version })
     }
 
-    async fn open_cursor(&self, name: &str) -> Result<Option<Checkpoint>, Failure> {
+    pub(super) async fn open_cursor(&self, name: &str) -> Result<Option<Checkpoint>, Failure> {
         check_name(name)?;
         let parent = self.step_tracker().current_step();
         self.checkpoint_cache().lock_state().failures.follow(parent, CallKind::Cursor, name);
@@ -161,6 +170,18 @@ impl Context {
         }
         claim.keep_name_claimed();
         Ok(saved)
+    }
+
+    pub(super) async fn save_cursor(
+        &self,
+        name: &str,
+        value: Bytes,
+        version: u64,
+    ) -> Result<(), Failure> {
+        self.check_not_suspended().map_err(Failure::into_library_error)?;
+        let write = self.build_checkpoint_write(Operation::SaveCursor, name, value);
+        let write = CheckpointWrite { version, ..write };
+        self.save_checkpoint(write).await.map_err(Failure::into_library_error)
     }
 
     /// Returns a step's value or failure. The outer error says that the step has neither.
@@ -387,14 +408,11 @@ impl<T: Serialize + DeserializeOwned> Cursor<T> {
     /// # Errors
     /// As for [`Context::step`].
     pub async fn save(&mut self, value: T) -> Result<(), Failure> {
-        self.context.check_not_suspended().map_err(Failure::into_library_error)?;
         let bytes = encode_value(&self.name, &value)?;
         let value = decode_value(&self.name, &bytes)?;
         // Counted first, because a save whose future is dropped may still be applied.
         self.version = self.version.saturating_add(1);
-        let write = self.context.build_checkpoint_write(Operation::SaveCursor, &self.name, bytes);
-        let write = CheckpointWrite { version: self.version, ..write };
-        self.context.save_checkpoint(write).await.map_err(Failure::into_library_error)?;
+        self.context.save_cursor(&self.name, bytes, self.version).await?;
         self.value = value;
         Ok(())
     }
@@ -412,7 +430,7 @@ pub(super) fn to_failure(rejection: Error) -> Failure {
     }
 }
 
-fn usage_error(message: String) -> Failure {
+pub(super) fn usage_error(message: String) -> Failure {
     Failure::final_(message).into_library_error()
 }
 

@@ -142,7 +142,7 @@ impl Failure {
         self
     }
 
-    pub(super) fn with_next_step(self, next: NextStep) -> Self {
+    pub(crate) fn with_next_step(self, next: NextStep) -> Self {
         Self { next, ..self }
     }
 

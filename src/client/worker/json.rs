@@ -91,7 +91,12 @@ impl Worker {
         self.register_task_handler(queue.as_ref(), name, wrap_blocking_json_handler(handler))
     }
 
-    fn register_task_handler(mut self, queue: &str, name: &str, handler: Handler) -> Self {
+    pub(super) fn register_task_handler(
+        mut self,
+        queue: &str,
+        name: &str,
+        handler: Handler,
+    ) -> Self {
         // Replace the queue's dispatcher. Any other handler stays, so `serve` reports the conflict.
         let mut tasks = self.tasks.remove(queue).unwrap_or_default();
         if let Ok(queue) = QueueName::new(queue)
@@ -182,16 +187,28 @@ async fn argument_from_payload_or_inputs<A: DeserializeOwned>(
 ) -> Result<A, Failure> {
     let payload = decode_to_utf8(&payload)
         .map_err(|why| Failure::final_(format!("cannot parse the argument: {why}")))?;
-    let text = match context.meta().get(TASK_INPUT) {
-        // Python submits a call without arguments as `{}`, which `()` does not match.
-        None if payload == "{}" => match decode::<A>(b"null") {
-            Ok(nothing) if size_of::<A>() == 0 => return Ok(nothing),
-            Ok(_) | Err(_) => payload,
-        },
+    // Python submits a call without arguments as `{}`, which `()` does not match.
+    if payload == "{}"
+        && size_of::<A>() == 0
+        && context.meta().get(TASK_INPUT).is_none()
+        && let Ok(nothing) = decode::<A>(b"null")
+    {
+        return Ok(nothing);
+    }
+    let text = payload_or_inputs(context, payload).await?;
+    decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
+        true => retry_on_other_worker_error(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
+        false => Failure::final_(format!("cannot parse the argument: {why}")),
+    })
+}
+
+/// Returns the previous result in a chain, the list of results in a fan-in, or else the payload.
+pub(super) async fn payload_or_inputs(context: &Context, payload: Bytes) -> Result<Bytes, Failure> {
+    Ok(match context.meta().get(TASK_INPUT) {
         None => payload,
         Some(FAN_IN | CHAIN) if !matches!(payload.trim_ascii(), b"" | b"{}" | b"null") => {
             return Err(Failure::final_(
-                "the step has extra arguments, but a Rust task receives only the previous result: \
+                "the step has extra arguments, but this task receives only the previous result: \
                  return them from the previous step",
             ));
         }
@@ -209,10 +226,6 @@ async fn argument_from_payload_or_inputs<A: DeserializeOwned>(
                 format!("the metadata {TASK_INPUT} is {other:?}: expected {CHAIN} or {FAN_IN}");
             return Err(Failure::final_(why));
         }
-    };
-    decode(&text).map_err(|why| match why.is_unknown && context.meta().get(TASK).is_some() {
-        true => retry_on_other_worker_error(format!("{NOT_UNDERSTOOD}know the argument: {why}")),
-        false => Failure::final_(format!("cannot parse the argument: {why}")),
     })
 }
 
@@ -253,11 +266,15 @@ fn json_array(values: &[Bytes]) -> Bytes {
 fn encode_result(context: &Context, result: &impl Serialize) -> Result<Bytes, Failure> {
     let bytes = encode(result)
         .map_err(|why| Failure::final_(format!("cannot serialize the result: {why}")))?;
+    check_result_fits(context, bytes)
+}
+
+pub(super) fn check_result_fits(context: &Context, bytes: Bytes) -> Result<Bytes, Failure> {
     let (size, limit) = (bytes.len(), context.result_bytes_max());
     if size > limit {
         return Err(Failure::final_(format!(
-            "the result has {size} bytes, but the job can store at most {limit}: store the result \
-             elsewhere and return its location"
+            "the result has {size} bytes, but the job can store at most {limit}: raise its \
+             keep-output (up to 1 MiB), or store the result elsewhere and return its location"
         )));
     }
     Ok(bytes)

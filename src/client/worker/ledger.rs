@@ -13,7 +13,7 @@ use crate::client::worker::failure::StepRound;
 use crate::client::worker::failure_tracker::FailureTracker;
 use crate::client::worker::scope::CallId;
 use crate::client::worker::test_attempt::failures::TestFailures;
-use crate::client::worker::test_signals::TestSignals;
+use crate::client::worker::test_attempt::signals::TestSignals;
 use crate::jobs::checkpoints::failures::SavedFailure;
 use crate::jobs::checkpoints::{Checkpoint, CheckpointKind};
 use crate::jobs::job::calls::CallResults;

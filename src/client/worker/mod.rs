@@ -24,6 +24,8 @@ mod open_calls;
 pub(crate) mod output_server;
 pub(super) mod panic_trace;
 mod redaction;
+#[cfg(feature = "server")]
+pub(crate) mod remote;
 mod returns;
 #[cfg(feature = "json")]
 mod saved_failures;
@@ -33,8 +35,6 @@ mod scope;
 mod seal;
 mod secret;
 pub(crate) mod test_attempt;
-#[cfg(feature = "json")]
-mod test_signals;
 #[cfg(feature = "json")]
 mod waits;
 
@@ -109,6 +109,8 @@ pub struct Worker {
     slots: u32,
     grace: Duration,
     timing: Timing,
+    /// An abandoned handler keeps its slot until it has stopped.
+    holds_slots: bool,
     fault: Option<String>,
 }
 
@@ -139,6 +141,7 @@ impl Worker {
             slots: SLOTS,
             grace: GRACE,
             timing: Timing::default(),
+            holds_slots: false,
             fault: None,
         }
     }
@@ -343,7 +346,10 @@ impl Worker {
             account: None,
         };
         let first = Incarnation::first(clock::wall_time(), fastrand::u64(..));
-        let protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));
+        let mut protocol = WorkerProtocol::new(profile, first, fastrand::u64(..));
+        if self.holds_slots {
+            protocol.hold_slots_until_handlers_stop();
+        }
         let (ended, endings) = mpsc::unbounded();
         let client = self.client.clone();
         let (wake, woken) = mpsc::channel(1);

@@ -260,8 +260,8 @@ fn explain_final_failure(id: JobId, failure: &Failure, saved: &[&StepRound]) -> 
     let explanation = format!(
         "; this is final, because the job went on after step {name:?} failed. If it has undone \
          earlier steps, retry it with `--restart`. To run the step again, return \
-         `Failure::retry_after(delay, \"why\").caused_by(&failure)`, or run `raftq dead retry{} \
-         {id}`",
+         `Failure::retry_after(delay, \"why\").caused_by(&failure)` (over --stdio, \
+         `retry_after_ms` with `cause`), or run `raftq dead retry{} {id}`",
         redo.collect::<String>()
     );
     let message = truncate(failure.message(), ERROR_BYTES_MAX.saturating_sub(explanation.len()));

@@ -100,6 +100,11 @@ impl StepTracker {
         &self.seal
     }
 
+    #[cfg(feature = "server")]
+    pub(super) fn kill_after(&self) -> Duration {
+        self.kill_after
+    }
+
     /// Runs a handler, and then waits up to `kill_after` for its running steps.
     pub(super) async fn run_handler_and_steps(
         &self,

@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use crate::client::client::{Client, unexpected_reply};
 use crate::client::clock;
 use crate::client::inputs::InputSource;
-use crate::client::json::decode;
+use crate::client::json::{Decoder, decode};
 use crate::client::worker::checkpoints::attempt_ended_error;
 use crate::client::worker::context::Context;
 use crate::client::worker::failure::Failure;
@@ -67,7 +67,7 @@ impl Context {
         name: &str,
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
-        self.wait_for_value(self.build_wait_request(name, timeout)).await
+        self.wait_for_value(self.build_wait_request(name, timeout), decode).await
     }
 
     /// Like [`Context::wait_for`], for one round of a signal that the job may await again under
@@ -97,12 +97,14 @@ impl Context {
         timeout: Duration,
     ) -> Result<Option<T>, Failure> {
         let signal = Some(signal.into());
-        self.wait_for_value(WaitRequest { signal, ..self.build_wait_request(name, timeout) }).await
+        let wait = WaitRequest { signal, ..self.build_wait_request(name, timeout) };
+        self.wait_for_value(wait, decode).await
     }
 
-    async fn wait_for_value<T: DeserializeOwned>(
+    pub(super) async fn wait_for_value<T>(
         &self,
         wait: WaitRequest,
+        decode: Decoder<T>,
     ) -> Result<Option<T>, Failure> {
         let signal = wait.signal_name().to_owned();
         let Some(Received { value, key }) = self.wait_or_suspend(wait).await? else {

@@ -87,7 +87,14 @@ impl WorkerProtocol {
 
     /// Returns whether the worker has stopped starting jobs, temporarily or permanently.
     pub(super) fn is_rejecting_jobs(&self) -> bool {
-        self.stop.is_some() || self.is_paused || self.session.has_crashed
+        // A handler cannot be killed, so a job could wait forever for one of these slots.
+        let is_blocked = self.handlers_hold_slots && self.stopping.len() >= self.total_slots();
+        self.stop.is_some() || self.is_paused || self.session.has_crashed || is_blocked
+    }
+
+    /// Never runs more handlers than the worker has slots, including the abandoned ones.
+    pub(crate) fn hold_slots_until_handlers_stop(&mut self) {
+        self.handlers_hold_slots = true;
     }
 
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
@@ -165,8 +172,8 @@ impl WorkerProtocol {
     }
 
     fn free_slots(&self) -> usize {
-        let ending =
-            if self.profile.runs == RunnerKind::Commands { self.stopping.len() } else { 0 };
+        let holds_slots = self.profile.runs == RunnerKind::Commands || self.handlers_hold_slots;
+        let ending = if holds_slots { self.stopping.len() } else { 0 };
         self.total_slots().saturating_sub(self.running.len() + ending)
     }
 }

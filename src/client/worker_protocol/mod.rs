@@ -305,6 +305,8 @@ pub(crate) struct WorkerProtocol {
     denied_at: Option<Moment>,
     /// The driver is temporarily unable to start jobs.
     is_paused: bool,
+    /// An abandoned handler keeps its slot until it has stopped, as a command always does.
+    handlers_hold_slots: bool,
     /// Whether the last registration showed that the cluster supports leases, and the reports that
     /// return a job.
     supports_leases: bool,
@@ -357,6 +359,7 @@ impl WorkerProtocol {
             has_registered: false,
             denied_at: None,
             is_paused: false,
+            handlers_hold_slots: false,
             supports_leases: false,
             lease_end: Moment(0),
             running: BTreeMap::new(),

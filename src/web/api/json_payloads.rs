@@ -4,11 +4,11 @@
 //! are not reordered. The ordinary parser then reads the body, and reports any error.
 
 use schemars::JsonSchema;
-use serde::de::{DeserializeOwned, Error, IgnoredAny};
+use serde::de::{DeserializeOwned, Error};
 use serde_json::Value;
 
 use crate::format::input_limits;
-use crate::format::new_job::parse_leading_value;
+use crate::format::raw_json::{raw_list_items, raw_member_value};
 use crate::web::api::handler::Input;
 use crate::web::request::{Call, parse_json};
 use crate::wire::message::Refusal;
@@ -97,42 +97,9 @@ fn non_string_payloads(body: &str) -> Option<Vec<&str>> {
     Some(raw_list_items(body, "jobs")?.into_iter().filter_map(non_string_payload).collect())
 }
 
-/// Returns the text of each item of the list `name`, unless the list is empty.
-pub(super) fn raw_list_items<'a>(body: &'a str, name: &str) -> Option<Vec<&'a str>> {
-    let mut rest = raw_member_value(body, name)?.strip_prefix('[')?;
-    let mut items = Vec::new();
-    loop {
-        let (item, behind) = split_first_json_value(rest)?;
-        items.push(item);
-        let Some(next) = behind.trim_start().strip_prefix(',') else { return Some(items) };
-        rest = next;
-    }
-}
-
 /// Returns the text of an object's payload, unless it is a string or null.
 fn non_string_payload(object: &str) -> Option<&str> {
     raw_member_value(object, "payload").filter(|value| !value.starts_with(['"', 'n']))
-}
-
-/// Returns the text of an object's first member with this name.
-pub(super) fn raw_member_value<'a>(object: &'a str, name: &str) -> Option<&'a str> {
-    let mut rest = object.trim_start().strip_prefix('{')?;
-    loop {
-        let (key, behind) = parse_leading_value::<String>(rest)?;
-        let (value, behind) = split_first_json_value(behind.trim_start().strip_prefix(':')?)?;
-        if key == name {
-            return Some(value);
-        }
-        rest = behind.trim_start().strip_prefix(',')?;
-    }
-}
-
-/// Splits off the text of the first value.
-fn split_first_json_value(text: &str) -> Option<(&str, &str)> {
-    let text = text.trim_start();
-    let (IgnoredAny, behind) = parse_leading_value(text)?;
-    // `strip_suffix` would compare the whole remainder, which makes a list quadratic.
-    Some((text.get(..text.len() - behind.len())?, behind))
 }
 
 #[cfg(test)]

@@ -7,11 +7,11 @@ use serde::de::{Error, IgnoredAny};
 
 use crate::format::fields::{deserialize_from_str, deserialize_or_default};
 use crate::format::number::Number;
+use crate::format::raw_json::raw_member_value;
 use crate::format::shapes::signals::{SignalReceiptShape, SignalShape};
 use crate::jobs::job::signals::{SendOptions, SendRequest, WaitRequest};
 use crate::types::{Fence, JobId};
 use crate::web::api::handler::Input;
-use crate::web::api::json_payloads::raw_member_value;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_json};
 use crate::web::response::misplaced;

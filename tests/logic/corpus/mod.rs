@@ -81,7 +81,7 @@ macro_rules! targets {
 
 targets! {
     backup bulk command configuration crontab frame handshake http identity image
-    jobs log pack peer peers reply request snapshot text value
+    jobs log pack peer peers reply request snapshot stdio text value
 }
 
 /// The seeds must stay valid, because rejected seeds exercise only the first check.

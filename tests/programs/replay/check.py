@@ -42,6 +42,7 @@ LACKS = {
     "node": set(),
     "rust-async": set(),
     "rust-blocking": set(),
+    "stdio": {*CONCURRENT, "pool"},
     "python-thread-test": {*CONCURRENT, "crash"},
     "python-async-test": {"crash"},
     "node-test": {"crash"},
@@ -56,6 +57,9 @@ def runtime(name: str, options: argparse.Namespace) -> run.Runtime:
     """Returns a runtime of `run.py` with this folder's interpreter."""
     if name == "shell":
         return run.Runtime(name, name, [], lambda *_: [], {})
+    if name == "stdio":  # It follows the rules of the Rust library.
+        command = [sys.executable, HERE / "stdio_tasks.py", run.existing(options.raftq)]
+        return run.Runtime(name, "rust", [], lambda *limits: [*command, *limits], {})
     base = run.runtime(name.removesuffix("-test"), options)
     if base.language == "rust":
         return base

@@ -12,7 +12,7 @@ use crate::cli::support::credentials;
 use crate::cli::support::exit::{Effect, Exit, Failure, exit_of, narrate};
 use crate::client::blocking::{Client, OutputReader, Watcher};
 use crate::client::bulk_changes::{ArrayElements, DependencyInfo};
-use crate::client::client::CallOptions;
+use crate::client::client::{Builder, CallOptions};
 use crate::client::error::Error;
 use crate::client::job::new_id;
 use crate::client::watch::From;
@@ -72,12 +72,20 @@ pub struct NotTaken {
 impl Session {
     /// Creates a session. It connects on the first request.
     pub fn open(target: Target, timeout: Option<Duration>, json: bool) -> Result<Self, Failure> {
-        let client = Self::build_client(&target, timeout.unwrap_or(REQUEST_TIME))?;
+        let time = timeout.unwrap_or(REQUEST_TIME);
+        let client = Self::build_client(credentials::client()?, &target, time)?;
         Ok(Self { client, target, timeout, json, has_response: Cell::new(false), own_job: None })
     }
 
-    fn build_client(target: &Target, time: Duration) -> Result<Client, Failure> {
-        credentials::client()?
+    /// Returns the client with which a worker submits jobs.
+    pub(in crate::cli) fn open_submitter(&self) -> Result<crate::client::client::Client, Failure> {
+        let time = self.timeout.unwrap_or(REQUEST_TIME);
+        let client = Self::build_client(credentials::submitting_client()?, &self.target, time)?;
+        Ok(client.as_async().clone())
+    }
+
+    fn build_client(builder: Builder, target: &Target, time: Duration) -> Result<Client, Failure> {
+        builder
             .seeds(target.addrs.iter().cloned())
             .request_timeout(time)
             .name(AGENT)
@@ -380,14 +388,16 @@ impl Session {
             return self.status();
         }
         // The timeout belongs to the client, so a shorter one needs a new client.
-        let client = Self::build_client(&self.target, limit)?;
+        let client = Self::build_client(credentials::client()?, &self.target, limit)?;
         self.told(client.cluster_status(), Effect::Reads)
     }
 
     /// Returns the status with its findings. `limit` shortens the timeout.
     pub(in crate::cli) fn fetch_health(&self, limit: Option<Duration>) -> Result<Health, Failure> {
         let limit = limit.filter(|limit| *limit < self.timeout.unwrap_or(REQUEST_TIME));
-        let own = limit.map(|limit| Self::build_client(&self.target, limit)).transpose()?;
+        let own = limit
+            .map(|limit| Self::build_client(credentials::client()?, &self.target, limit))
+            .transpose()?;
         let client = own.as_ref().unwrap_or(&self.client).as_async();
         let health = client.cluster_health(Findings::Include);
         self.told(crate::tasks::block_on(health), Effect::Reads)

@@ -4,6 +4,8 @@
 pub(super) mod failures;
 #[cfg(feature = "json")]
 mod retries;
+#[cfg(feature = "json")]
+pub(super) mod signals;
 #[cfg(all(test, feature = "json"))]
 mod tests;
 

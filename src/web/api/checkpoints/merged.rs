@@ -7,12 +7,12 @@ use serde::{Deserialize, Serialize};
 
 use crate::format::input_limits::truncate_middle;
 use crate::format::number::Number;
+use crate::format::raw_json::raw_list_items;
 use crate::format::schema;
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
 use crate::types::{Fence, IdError, JobId};
 use crate::web::api::checkpoints::{decode_checkpoint_value, send_write, with_positions};
 use crate::web::api::handler::Input;
-use crate::web::api::json_payloads::raw_list_items;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_json};
 use crate::web::response::{self, RefusalShape};

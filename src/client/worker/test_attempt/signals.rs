@@ -10,7 +10,7 @@ use crate::jobs::job::signals::{Received, WaitRequest};
 use crate::types::JobId;
 
 #[derive(Clone, Debug, Default)]
-pub(super) struct TestSignals {
+pub(in crate::client::worker) struct TestSignals {
     values: Vec<SentValue>,
     started: BTreeSet<String>,
     /// The waits that have reached their deadline, and whether each is a sleep.
@@ -22,16 +22,20 @@ pub(super) struct TestSignals {
 
 /// A call as its first attempt has made it.
 #[derive(Clone, Debug)]
-pub(super) struct TestCall {
-    pub(super) child: JobId,
-    pub(super) count: Option<u32>,
-    pub(super) digests: Bytes,
+pub(in crate::client::worker) struct TestCall {
+    pub(in crate::client::worker) child: JobId,
+    pub(in crate::client::worker) count: Option<u32>,
+    pub(in crate::client::worker) digests: Bytes,
 }
 
 impl TestCall {
     /// Returns the position in this call of each child of a replay. Equal children are matched in
     /// order. Fails as a cluster does if the children differ.
-    pub(super) fn positions_of(&self, replay: &Self, name: &str) -> Result<Vec<usize>, String> {
+    pub(in crate::client::worker) fn positions_of(
+        &self,
+        replay: &Self,
+        name: &str,
+    ) -> Result<Vec<usize>, String> {
         let differs = |what: String| {
             format!(
                 "{what}: compute timestamps, random ids and lists in a step, so that every attempt \
@@ -60,7 +64,11 @@ impl TestCall {
     }
 }
 
-pub(super) fn other_count_error(name: &str, before: Option<u32>, now: Option<u32>) -> String {
+pub(in crate::client::worker) fn other_count_error(
+    name: &str,
+    before: Option<u32>,
+    now: Option<u32>,
+) -> String {
     let describe =
         |count: Option<u32>| count.map_or("one child".into(), |it| format!("a list of {it}"));
     format!("the call {name:?} was made with {}, and now has {}", describe(before), describe(now))
@@ -76,7 +84,12 @@ struct SentValue {
 
 impl TestSignals {
     /// Adds a value, or replaces the one with this key.
-    pub(super) fn send(&mut self, signal: &str, key: Option<&str>, value: Bytes) {
+    pub(in crate::client::worker) fn send(
+        &mut self,
+        signal: &str,
+        key: Option<&str>,
+        value: Bytes,
+    ) {
         let content = Received { value, key: key.map(String::from) };
         match self.values.iter_mut().find(|it| it.signal == signal && it.content.key == content.key)
         {
@@ -86,23 +99,30 @@ impl TestSignals {
     }
 
     /// Records a call. Returns the earlier one with this name, if there is one.
-    pub(super) fn record_call(&mut self, name: &str, call: &TestCall) -> Option<TestCall> {
+    pub(in crate::client::worker) fn record_call(
+        &mut self,
+        name: &str,
+        call: &TestCall,
+    ) -> Option<TestCall> {
         let earlier = self.calls.get(name).cloned();
         self.calls.entry(name.into()).or_insert_with(|| call.clone());
         earlier
     }
 
-    pub(super) fn has_timed_out(&self, name: &str) -> bool {
+    pub(in crate::client::worker) fn has_timed_out(&self, name: &str) -> bool {
         self.timed_out.contains_key(name)
     }
 
-    pub(super) fn is_resolved(&self, name: &str) -> bool {
+    pub(in crate::client::worker) fn is_resolved(&self, name: &str) -> bool {
         self.timed_out.contains_key(name)
             || self.values.iter().any(|it| it.reader.as_deref() == Some(name))
     }
 
     /// Returns the outcome of a wait, or `None` if the wait is open.
-    pub(super) fn resolve(&mut self, wait: &WaitRequest) -> Option<Option<Received>> {
+    pub(in crate::client::worker) fn resolve(
+        &mut self,
+        wait: &WaitRequest,
+    ) -> Option<Option<Received>> {
         let name = wait.name.to_string();
         if self.timed_out.contains_key(&name) {
             return Some(None);
@@ -123,11 +143,11 @@ impl TestSignals {
         Some(None)
     }
 
-    pub(super) fn keep_last_timeout(&mut self) {
+    pub(in crate::client::worker) fn keep_last_timeout(&mut self) {
         self.last_timeout = None;
     }
 
-    pub(super) fn reopen_last_timeout(&mut self) {
+    pub(in crate::client::worker) fn reopen_last_timeout(&mut self) {
         if let Some(name) = self.last_timeout.take() {
             self.timed_out.remove(&name);
             self.started.remove(&name);
@@ -135,7 +155,7 @@ impl TestSignals {
     }
 
     /// Reopens the matching timeouts, and returns whether there were any.
-    pub(super) fn redo(&mut self, pattern: &str) -> bool {
+    pub(in crate::client::worker) fn redo(&mut self, pattern: &str) -> bool {
         let is_match =
             |name: &String, is_sleep: &mut bool| !*is_sleep && matches_redo(pattern, name);
         let reopened: BTreeMap<_, _> = self.timed_out.extract_if(.., is_match).collect();

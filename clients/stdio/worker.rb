@@ -1,0 +1,107 @@
+# frozen_string_literal: true
+
+# Runs raftq jobs inside a Ruby service. Copy this file, and replace its last lines.
+# raftq's docs/any-language.md specifies the lines.
+
+require 'json'
+
+# Starts `raftq worker --stdio`, and runs each job in a thread.
+class Worker
+  # A failed request. A handler can also raise its own, with 'final' or 'retry_after_ms'.
+  class Failure < StandardError
+    attr_reader :line
+
+    def initialize(line)
+      @line = line
+      super(line.fetch('error', 'unwinding'))
+    end
+  end
+
+  # An attempt. Within a step, use the job that its block receives.
+  Job = Struct.new(:worker, :line, :inside) do
+    def payload = line['payload'] || line['payload_base64'].unpack1('m')
+
+    # Returns why the handler should stop, or nil.
+    def stopped = line['stop']
+
+    # Writes a line about this job, such as `tell(log: 'text')`.
+    def tell(**keys) = worker.write(run: line['run'], **keys)
+
+    # Makes a request, and returns its value. A step needs a block, which runs unless it is saved.
+    def ask(**request, &work)
+      worker.with_replies do |ask, replies|
+        tell(ask:, inside:, **request)
+        reply = replies.pop
+        if reply['go']
+          Job.new(worker, line, ask).finish(&work)
+          reply = replies.pop
+        end
+        reply.fetch('value') { raise Failure, reply }
+      end
+    end
+
+    # Runs a handler or a step's block, and sends its value as JSON, or its error.
+    def finish
+      value = yield self
+      inside ? tell(ask: inside, save: value) : tell(result: JSON.generate(value))
+    rescue Exception => e # Every run and step needs its answer.
+      chain = Enumerator.produce(e) { |it| it.cause or raise StopIteration }.to_a
+      known = chain.grep(Failure).first&.line || {}
+      texts = chain.map { |it| it.is_a?(Failure) ? it.message : "#{it.class}: #{it.message}" }
+      error = texts.map(&:b).join(': ').force_encoding('UTF-8').scrub
+      tell(ask: inside, error:, cause: known['ask'], **known.slice('final', 'retry_after_ms'))
+    end
+  end
+
+  def initialize(*options)
+    @pipe = IO.popen(['raftq', 'worker', '--stdio', *options], 'r+:UTF-8')
+    @lock = Mutex.new
+    @replies = {}
+    @jobs = {}
+  end
+
+  # Runs jobs until the worker exits, and returns whether it has succeeded.
+  def work(&handler)
+    %w[INT TERM].each { |name| trap(name) { Thread.new { write(drain: true) } } }
+    @pipe.each_line do |text|
+      line = JSON.parse(text, max_nesting: false)
+      if line['ask'] then @replies[line['ask']] << line
+      elsif line['stop'] then @jobs[line['run']]&.update(line)
+      else start(line, &handler)
+      end
+    end
+    Process.wait2(@pipe.pid).last.success? || false
+  end
+
+  def with_replies
+    replies = Queue.new
+    ask = replies.object_id
+    yield ask, @replies[ask] = replies
+  ensure
+    @replies.delete(ask)
+  end
+
+  def write(**line)
+    text = "#{JSON.generate(line)}\n"
+    @lock.synchronize { @pipe.write(text) }
+  rescue Errno::EPIPE
+    nil # `work` sees that the worker has exited.
+  end
+
+  private
+
+  def start(line, &handler)
+    @jobs[line['run']] = line
+    Thread.new do
+      Job.new(self, line, nil).finish(&handler)
+      @jobs.delete(line['run'])
+    end
+  end
+end
+
+if $PROGRAM_NAME == __FILE__
+  succeeded = Worker.new('--queue', 'mail', '--slots', '8').work do |job|
+    job.ask(step: 'send') { "sent to #{job.payload}" }
+  end
+  exit succeeded # No handler may outlive the worker, which holds its lease.
+end
