@@ -70,9 +70,10 @@ public final class Worker {
                 for (var cause = error; cause != null; cause = cause.getCause()) {
                     text.add(cause instanceof Failure ? cause.getMessage() : cause.toString());
                     if (cause instanceof Failure failure) {
-                        end.put("cause", failure.line.get("ask"));
-                        end.put("final", failure.line.get("final"));
+                        if (failure.line.has("ask")) end.putIfAbsent("cause", failure.line.get("ask"));
+                        if (end.containsKey("final")) continue; // The outermost failure decides.
                         end.put("retry_after_ms", failure.line.get("retry_after_ms"));
+                        end.put("final", end.get("retry_after_ms") == null ? failure.line.get("final") : null);
                     }
                 }
                 end.put("error", text.toString());

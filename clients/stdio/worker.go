@@ -26,12 +26,12 @@ type Job struct {
 
 // Error is a failed request. A handler can also return its own, with Final or RetryAfterMs.
 type Error struct {
-	Text          string `json:"error"`
-	RetryAfterMs  int64  `json:"retry_after_ms"`
-	TimedOut      bool   `json:"timed_out"`
-	Final, Unwind bool
-	Child, Status string
-	Ask           int64
+	Text                   string `json:"error"`
+	RetryAfterMs           int64  `json:"retry_after_ms"`
+	TimedOut               bool   `json:"timed_out"`
+	Final, Unwind          bool
+	Child, Status, Unknown string
+	Ask                    int64
 }
 
 func (e *Error) Error() string { return e.Text }
@@ -80,7 +80,7 @@ func Ask[T any](ctx context.Context, line Line, work ...func(context.Context) (T
 // finish runs a handler or a step's work, and sends its value as JSON, or its error.
 func finish[T any](ctx context.Context, line Line, work func(context.Context) (T, error)) {
 	var text []byte
-	var err error
+	err := errors.New("the goroutine has exited")
 	defer func() {
 		if cause := recover(); cause != nil {
 			err = fmt.Errorf("panic: %v", cause)
@@ -90,7 +90,8 @@ func finish[T any](ctx context.Context, line Line, work func(context.Context) (T
 			if line["error"] = err.Error(); line["error"] == "" {
 				line["error"] = fmt.Sprintf("%#v", err)
 			}
-			line["cause"], line["final"], line["retry_after_ms"] = known.Ask, known.Final, known.RetryAfterMs
+			line["cause"], line["retry_after_ms"] = known.Ask, known.RetryAfterMs
+			line["final"] = known.Final && known.RetryAfterMs == 0
 		} else if line["ask"] != nil {
 			line["save"] = json.RawMessage(text)
 		} else {
@@ -119,6 +120,7 @@ func Work(ctx context.Context, handle func(context.Context, Job) (any, error), a
 	for lines := json.NewDecoder(output); ; {
 		var got message
 		if lines.Decode(&got) != nil {
+			pipe.Close()
 			return worker.Wait()
 		} else if reply, ok := replies.Load(got.Ask); ok {
 			reply.(chan message) <- got

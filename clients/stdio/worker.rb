@@ -42,14 +42,22 @@ class Worker
 
     # Runs a handler or a step's block, and sends its value as JSON, or its error.
     def finish
-      value = yield self
-      inside ? tell(ask: inside, save: value) : tell(result: JSON.generate(value))
+      value = Thread.handle_interrupt(Exception => :immediate) { yield self }
+      is_sent = inside ? tell(ask: inside, save: value) : tell(result: JSON.generate(value))
     rescue Exception => e # Every run and step needs its answer.
-      chain = Enumerator.produce(e) { |it| it.cause or raise StopIteration }.to_a
-      known = chain.grep(Failure).first&.line || {}
-      texts = chain.map { |it| it.is_a?(Failure) ? it.message : "#{it.class}: #{it.message}" }
-      error = texts.map(&:b).join(': ').force_encoding('UTF-8').scrub
-      tell(ask: inside, error:, cause: known['ask'], **known.slice('final', 'retry_after_ms'))
+      is_sent = tell(ask: inside, **keys_of(e))
+    ensure
+      tell(ask: inside, error: 'the block was left by a return or a timeout') unless is_sent
+    end
+
+    def keys_of(error)
+      chain = Enumerator.produce(error) { |each| each.cause or raise StopIteration }.to_a
+      texts = chain.map { |each| each.is_a?(Failure) ? each.message : "#{each.class}: #{each.message}" }
+      keys = { error: texts.map(&:b).join(': ').force_encoding('UTF-8').scrub }
+      return keys unless error.is_a?(Failure)
+
+      cause = chain.grep(Failure).filter_map { |each| each.line['ask'] }.first
+      keys.merge(cause:, **error.line.slice(error.line['retry_after_ms'] ? 'retry_after_ms' : 'final'))
     end
   end
 
@@ -65,7 +73,7 @@ class Worker
     %w[INT TERM].each { |name| trap(name) { Thread.new { write(drain: true) } } }
     @pipe.each_line do |text|
       line = JSON.parse(text, max_nesting: false)
-      if line['ask'] then @replies[line['ask']] << line
+      if line['ask'] then @replies[line['ask']]&.push(line)
       elsif line['stop'] then @jobs[line['run']]&.update(line)
       else start(line, &handler)
       end
@@ -73,10 +81,11 @@ class Worker
     Process.wait2(@pipe.pid).last.success? || false
   end
 
+  # A Timeout must not come between a step's request and its `go`.
   def with_replies
     replies = Queue.new
     ask = replies.object_id
-    yield ask, @replies[ask] = replies
+    Thread.handle_interrupt(Exception => :never) { yield ask, @replies[ask] = replies }
   ensure
     @replies.delete(ask)
   end
@@ -85,7 +94,7 @@ class Worker
     text = "#{JSON.generate(line)}\n"
     @lock.synchronize { @pipe.write(text) }
   rescue Errno::EPIPE
-    nil # `work` sees that the worker has exited.
+    true # `work` sees that the worker has exited.
   end
 
   private

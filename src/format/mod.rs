@@ -11,6 +11,7 @@ pub mod job_options;
 pub mod job_references;
 pub mod json;
 pub(crate) mod lease;
+pub(crate) mod lossy_text;
 pub mod metadata;
 mod natural_time;
 pub mod new_job;

@@ -33,7 +33,7 @@ import wait_examples
 import waits
 from deploys import COMMAND_TABLE, TASK_TABLE
 from scenarios import TABLE
-from stdio_examples import LANGUAGES, build, environment, example_library
+from stdio_examples import EXAMPLE_TABLE, LANGUAGES, build, environment, example_library
 from world import Library, World
 
 HERE = Path(__file__).resolve().parent
@@ -57,7 +57,7 @@ for module in (declarations, repeats, replays, rounds, wait_examples, *CHILD_MOD
 # `worker --stdio` is built on the Rust library. Only the Go tasks include `phases` and `waits`.
 TABLES["go"] = {name: it for name, it in TABLES["rust"].items() if name != "waits/examples"}
 TABLES["java"] = TABLES["ruby"] = {name: it for name, it in TABLE.items() if name not in TASK_TABLE}
-TABLES["stdio"] = stdio.TABLE
+TABLES |= {name: TABLES[name] | EXAMPLE_TABLE for name in LANGUAGES} | {"stdio": stdio.TABLE}
 
 
 def existing(path: Path) -> str:

@@ -213,6 +213,19 @@ def drain_finishes_jobs_and_submits(world: World) -> None:
     expect(submitted.info()["queue"], "other")
 
 
+def result_counts_after_the_output_has_closed(world: World) -> None:
+    app = Application(world, "--grace=1h")
+    job, run = submit(world), app.next_run()
+    app.worker.stdout.close()
+    app.send(drain=True)
+    app.send(run=run, ask=1, cursor="its reply cannot be written")
+    # The worker needs longer to read this line than to find the broken pipe.
+    app.write(" " * MIB + json.dumps({"run": run, "result": "done"}))
+    app.worker.stdin.close()
+    app.worker.exit_code()
+    expect((output(job), job.info()["attempt"]), ("done", 1))
+
+
 def stop_names_its_reason(world: World) -> None:
     app = Application(world, "--grace=0s")
     for options, reason, act in [
@@ -232,7 +245,9 @@ def stop_names_its_reason(world: World) -> None:
 
 
 def stopped_run_keeps_its_slot(world: World) -> None:
-    app = Application(world)
+    app = Application(world, "--slots=2")
+    submit(world)
+    app.next_run()
     first, run = submit(world, **{"job-timeout": "200ms", "kill-after": "100ms"}), app.next_run()
     expect(app.read(), {"run": run, "stop": "timeout"})
     assert "timed out" in first.error()
@@ -423,6 +438,7 @@ TABLE: dict[str, Callable[[World], None]] = {
     "lines/late": late_lines_do_not_end_the_worker,
     "ends/input": end_of_input_costs_an_attempt_unless_it_follows_a_drain,
     "ends/drain": drain_finishes_jobs_and_submits,
+    "ends/output": result_counts_after_the_output_has_closed,
     "ends/stop": stop_names_its_reason,
     "ends/slot": stopped_run_keeps_its_slot,
     "submits/token": submit_has_its_own_token_and_rejections,

@@ -1,4 +1,11 @@
-"""Builds the Go, Java and Ruby examples of `worker --stdio`, with the scenarios' tasks."""
+"""Builds the Go, Java and Ruby examples of `worker --stdio`, with the scenarios' tasks.
+
+They have two tasks of their own, for the examples' handling of errors:
+
+    escape {}      leaves a step without a result or an ordinary exception, and fails
+    redo {name}    runs the step "store", which records `store`, and fails finally at its first
+                   call. It then runs another step, and asks for a delayed retry with that cause.
+"""
 
 import atexit
 import functools
@@ -8,13 +15,13 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from world import Library
+from world import Library, World, expect
 
 TASKS = Path(__file__).resolve().parent / "stdio"
 EXAMPLES = Path(__file__).resolve().parents[2] / "clients/stdio"
 GSON = os.environ.get("GSON_JAR", "/usr/share/java/gson.jar")
 LANGUAGES = ("go", "java", "ruby")
-TASK_NAMES = "hold fail crash quotes steps phases waits misuse ship"
+TASK_NAMES = "hold fail crash quotes steps phases waits misuse ship escape redo"
 
 # The rows need no peak speed, and many JVMs start at once.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp"]
@@ -58,3 +65,25 @@ def example_library(language: str, binary: str) -> Library:
     tasks = [f"--task={name}" for name in TASK_NAMES.split()]
     command = [*build(language, True), "--queue=tasks", *tasks, "--grace={grace}s"]
     return Library(language, command, environment(binary), default_slots=4)
+
+
+def escaped_step_is_not_saved(world: World) -> None:
+    world.cluster()
+    world.worker()
+    job = world.submit("escape", {})
+    job.error()
+    expect(world.get(f"jobs/{job.id}/checkpoints")["checkpoints"], [])
+
+
+def delayed_retry_runs_its_cause_again(world: World) -> None:
+    world.cluster()
+    world.worker()
+    id = os.urandom(16).hex()
+    job = world.submit("redo", {"name": id}, "--id", id)
+    expect((job.result(attempt=2), job.events()), ("stored", ["store", "store"]))
+
+
+EXAMPLE_TABLE = {
+    "examples/escape": escaped_step_is_not_saved,
+    "examples/redo": delayed_retry_runs_its_cause_again,
+}

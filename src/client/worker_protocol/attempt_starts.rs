@@ -22,6 +22,10 @@ const RESERVE_PAUSE: Duration = Duration::from_millis(20);
 /// How long a job waits for its earlier attempt in this process to stop, or for its device.
 const OVERLAP_WAIT: Duration = Duration::from_secs(10);
 
+/// How long a job waits for a slot that an abandoned handler holds. A handler cannot be killed, and
+/// the leader's timeout of the job is already running.
+const HELD_SLOT_WAIT: Duration = Duration::from_millis(250);
+
 impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
     /// `JobSource::LongPoll`.
@@ -87,9 +91,7 @@ impl WorkerProtocol {
 
     /// Returns whether the worker has stopped starting jobs, temporarily or permanently.
     pub(super) fn is_rejecting_jobs(&self) -> bool {
-        // A handler cannot be killed, so a job could wait forever for one of these slots.
-        let is_blocked = self.handlers_hold_slots && self.stopping.len() >= self.total_slots();
-        self.stop.is_some() || self.is_paused || self.session.has_crashed || is_blocked
+        self.stop.is_some() || self.is_paused || self.session.has_crashed || self.is_blocked
     }
 
     /// Never runs more handlers than the worker has slots, including the abandoned ones.
@@ -99,6 +101,10 @@ impl WorkerProtocol {
 
     /// Starts waiting jobs in the free slots, or releases them if the worker is not starting jobs.
     pub(super) fn start_or_release_waiting_jobs(&mut self, now: Moment) {
+        let is_full =
+            self.handlers_hold_slots && !self.stopping.is_empty() && self.free_slots() == 0;
+        self.full_since = is_full.then(|| self.full_since.unwrap_or(now));
+        self.is_blocked = self.full_since.is_some_and(|at| now.since(at) >= HELD_SLOT_WAIT);
         if self.is_rejecting_jobs() {
             return self.release_all_waiting_jobs("its worker was not accepting jobs");
         }

@@ -307,6 +307,10 @@ pub(crate) struct WorkerProtocol {
     is_paused: bool,
     /// An abandoned handler keeps its slot until it has stopped, as a command always does.
     handlers_hold_slots: bool,
+    /// Since when no slot has been free, although the leader counts an abandoned handler's as free.
+    full_since: Option<Moment>,
+    /// That has lasted so long that other workers must get the jobs.
+    is_blocked: bool,
     /// Whether the last registration showed that the cluster supports leases, and the reports that
     /// return a job.
     supports_leases: bool,
@@ -360,6 +364,8 @@ impl WorkerProtocol {
             denied_at: None,
             is_paused: false,
             handlers_hold_slots: false,
+            full_since: None,
+            is_blocked: false,
             supports_leases: false,
             lease_end: Moment(0),
             running: BTreeMap::new(),

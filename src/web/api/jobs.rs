@@ -11,6 +11,7 @@ use crate::clock;
 use crate::format::fields::deserialize_or_default;
 use crate::format::job_options::JobOptions;
 use crate::format::json::JobShape;
+use crate::format::lossy_text::LossyText;
 use crate::format::metadata::{MetaEntry, meta_filter};
 use crate::format::number::Number;
 use crate::format::schema::exempt_from_omit_null;
@@ -25,7 +26,7 @@ use crate::replica::reads::from_image::{find_visible_job, get_job, list_jobs, no
 use crate::types::{Fence, GroupName, JobId, QueueName};
 use crate::web::api::arrays;
 use crate::web::api::handler::Input;
-use crate::web::api::lossy_text::{LossyText, WithLossyText};
+use crate::web::api::lossy_text::WithLossyText;
 use crate::web::api::responses::{Created, Json, Read, ResultBytes};
 use crate::web::query::Query;
 use crate::web::reads;

@@ -59,6 +59,21 @@ final class Tasks {
             return values;
         }
 
+        Object redo() {
+            try {
+                return job.ask(Map.of("step", "store"), step -> {
+                    note("store");
+                    if (job.line().get("attempt").getAsInt() > 1) return "stored";
+                    throw new Worker.Failure(Map.of("error", "declined", "final", true));
+                });
+            } catch (Worker.Failure failure) {
+                job.ask(Map.of("step", "alert"), step -> null);
+                var retry = new Worker.Failure(Map.of("error", "later", "retry_after_ms", 100));
+                retry.initCause(failure);
+                throw retry;
+            }
+        }
+
         Object run(String name) throws Exception {
             switch (name) {
                 case "hold":
@@ -75,6 +90,10 @@ final class Tasks {
                 case "misuse":
                     job.ask(Map.of("step", "twice"), step -> "x".repeat(number("bytes")));
                     return job.ask(Map.of("step", "twice"), step -> "");
+                case "escape":
+                    return job.ask(Map.of("step", "left"), step -> { throw new StackOverflowError(); });
+                case "redo":
+                    return redo();
                 case "ship":
                     if (IS_NEW || text("speed").equals("standard")) return text("speed");
                     throw new Worker.Failure(Map.of("error", "unknown speed", "retry_after_ms", 1000));

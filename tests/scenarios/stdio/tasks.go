@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"os/signal"
+	"runtime"
 	"strconv"
 	"strings"
 	"sync"
@@ -199,6 +200,20 @@ func handle(ctx Context, job Job) (any, error) {
 			return err
 		}
 		return nil, inOrder(ctx, twice, twice)
+	case "escape":
+		return Ask(ctx, Line{"step": "left"}, func(Context) (any, error) { runtime.Goexit(); return 1, nil })
+	case "redo":
+		err := step(ctx, "store", func(Context) error {
+			if t.record("store"); t.count("store") == 1 {
+				return &Error{Text: "declined", Final: true}
+			}
+			return nil
+		})
+		if known := new(Error); errors.As(err, &known) {
+			step(ctx, "alert", func(Context) error { return nil })
+			known.RetryAfterMs = 100
+		}
+		return "stored", err
 	case "ship":
 		if t.Speed != "standard" && os.Getenv("SCENARIO_VERSION") != "new" {
 			return nil, &Error{Text: "unknown speed", RetryAfterMs: 1000}

@@ -2,6 +2,7 @@
 
 # The tasks of the scenarios, for the Ruby example. `scenarios.py` specifies them.
 
+require 'timeout'
 require_relative '../../../clients/stdio/worker'
 
 IS_NEW = ENV['SCENARIO_VERSION'] == 'new'
@@ -35,6 +36,23 @@ Task = Struct.new(:job, :argument) do
   def quotes = '"' * argument['count']
   def added = 'added'
   def misuse = 2.times { job.ask(step: 'twice') { 'x' * argument['bytes'] } }
+
+  def escape
+    Timeout.timeout(0.01) { job.ask(step: 'left') { sleep } }
+  rescue Timeout::Error, Worker::Failure
+    job.ask(sleep: 'needs every step to have ended', timeout: 0)
+    raise 'escaped'
+  end
+
+  def redo
+    job.ask(step: 'store') do
+      record 'store'
+      job.line['attempt'] > 1 ? 'stored' : raise(Worker::Failure, { 'error' => 'declined', 'final' => true })
+    end
+  rescue Worker::Failure
+    job.ask(step: 'alert') { nil }
+    raise Worker::Failure, { 'error' => 'later', 'retry_after_ms' => 100 }
+  end
 
   def ship
     return argument['speed'] if IS_NEW || argument['speed'] == 'standard'

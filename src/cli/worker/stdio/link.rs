@@ -19,8 +19,10 @@ const BACKLOG_MAX: usize = 1 << 16;
 #[derive(Debug)]
 pub(super) enum Event {
     Drain,
-    /// The application has closed a pipe, usually by exiting.
+    /// The input has ended, usually because the application has exited.
     Closed,
+    /// The output is closed. The input may still have results.
+    Unwritable,
     InvalidLine(u64, String),
     /// The handlers of these jobs do not stop, and fill all slots.
     Stuck(Vec<JobId>),

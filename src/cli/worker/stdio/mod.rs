@@ -1,4 +1,4 @@
-//! `worker --stdio`: runs jobs in the application that has started this process (`docs/stdio.md`).
+//! `worker --stdio`: runs jobs in the application that has started this process (`docs/any-language.md`).
 //!
 //! The library worker keeps the leases, and has a thread for each attempt. That thread passes the
 //! job to the application, and serves its requests. One more thread reads the application's lines,
@@ -117,7 +117,7 @@ fn start_threads(
     let (reader, writer, (is_writing, written)) = (link.clone(), link.clone(), oneshot::channel());
     thread::Builder::new().name("stdout".into()).spawn(move || {
         if output::write_lines(&lines, pipe).is_err() {
-            writer.notify(Event::Closed);
+            writer.notify(Event::Unwritable);
         }
         drop(is_writing);
     })?;
@@ -146,14 +146,15 @@ async fn supervise(
     };
     let (mut work, mut stop) = (pin!(work.fuse()), Some(stop));
     let (mut is_draining, mut fault, mut deadline) = (false, None, Fuse::terminated());
-    let mut report = None;
+    let (mut report, mut is_released) = (None, false);
     while report.is_none() || fault.is_some() {
         futures::select_biased! {
             signal = second => return Ok(Err(signal.ok())),
             _signal = first => is_draining = true,
             event = events.select_next_some() => match event {
                 Event::Drain => is_draining = true,
-                event if fault.is_none() => {
+                Event::Unwritable if is_released => {}
+                event if matches!(fault, None | Some(Event::Unwritable)) => {
                     (fault, deadline) = (Some(event), tasks::sleep(FAULT_GRACE).boxed().fuse());
                 }
                 _later => {}
@@ -166,7 +167,7 @@ async fn supervise(
         // After a drain, an application may exit without answering.
         if is_draining && fault.take_if(|it| matches!(it, Event::Closed)).is_some() {
             link.release_runs();
-            deadline = Fuse::terminated();
+            (deadline, is_released) = (Fuse::terminated(), true);
         }
     }
     match (fault, report) {
@@ -179,14 +180,14 @@ fn fault_message(fault: Event) -> Failure {
     match fault {
         Event::InvalidLine(number, why) => {
             Failure::usage(format!("line {number} from the application is invalid: {why}"))
-                .hint("docs/stdio.md describes the lines.")
+                .hint("docs/any-language.md describes the lines.")
         }
         Event::Stuck(jobs) => {
             let jobs: Vec<_> = jobs.iter().take(NAMED_JOBS_MAX).map(JobId::to_string).collect();
             Failure::other(format!("stuck handlers block the worker: {}", jobs.join(", ")))
                 .hint("A handler must answer its run after a `stop`.")
         }
-        Event::Closed | Event::Drain => {
+        Event::Closed | Event::Unwritable | Event::Drain => {
             Failure::other("the application has exited or closed its pipe without a `drain`")
                 .hint("The attempts that it has not answered count as lost.")
         }

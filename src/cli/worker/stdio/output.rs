@@ -1,4 +1,4 @@
-//! Builds the lines that the worker writes (`docs/stdio.md`), and writes them.
+//! Builds the lines that the worker writes (`docs/any-language.md`), and writes them.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};

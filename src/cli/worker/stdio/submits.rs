@@ -14,6 +14,7 @@ use crate::format::job_options::JobOptions;
 use crate::format::json::SubmittedShape;
 use crate::format::metadata::OutputSize;
 use crate::format::new_job;
+use crate::jobs::job::NewJob;
 use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::tasks;
 use crate::types::QueueName;
@@ -49,12 +50,13 @@ impl Submits {
         let (client, open_bytes) = (self.client.clone(), Arc::clone(&self.open_bytes));
         open_bytes.fetch_add(bytes, Ordering::Relaxed);
         let mut submit = Box::pin(async move {
+            let id = job.id;
             let result = client.submit(job).await;
             open_bytes.fetch_sub(bytes, Ordering::Relaxed);
             ask.reply(Reply::from(match result {
                 Ok(submitted) => json!({ "value": SubmittedShape::from(&submitted) }),
                 Err(error) if error.is_definite() => json!({ "error": error.to_string() }),
-                Err(error) => json!({ "error": error.to_string(), "unknown": true }),
+                Err(error) => json!({ "error": error.to_string(), "unknown": id.to_string() }),
             }));
         });
         // The first poll fixes the submit's place in that order.
@@ -66,11 +68,12 @@ impl Submits {
 
 /// Parses a child, which is in its parent's queue by default.
 pub(super) fn parse_child(text: &str, queue: &QueueName) -> Result<Job, String> {
-    parse_job(text, queue).map(|(job, has_id)| if has_id { job } else { job.without_id() })
+    let (job, has_id) = parse_job(text, queue)?;
+    Ok(if has_id { job.into() } else { Job::from(job).without_id() })
 }
 
 /// Returns a job, and whether the application has chosen its id.
-fn parse_job(text: &str, queue: &QueueName) -> Result<(Job, bool), String> {
+fn parse_job(text: &str, queue: &QueueName) -> Result<(NewJob, bool), String> {
     if !text.starts_with('{') {
         return Err(r#"a job is an object, such as {"queue":"mail","payload":"text"}"#.into());
     }
@@ -82,5 +85,5 @@ fn parse_job(text: &str, queue: &QueueName) -> Result<(Job, bool), String> {
     let largest = u32::try_from(KEEP_OUTPUT_BYTES_MAX).ok().filter(|_| asked.command.is_none());
     let defaults = JobOptions { keep_output: largest.map(OutputSize), ..JobOptions::default() };
     let id = asked.id;
-    Ok((new_job::job(asked, id.unwrap_or_else(new_id), queue, &defaults)?.into(), id.is_some()))
+    Ok((new_job::job(asked, id.unwrap_or_else(new_id), queue, &defaults)?, id.is_some()))
 }

@@ -16,6 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use crate::clock;
 use crate::format::fields::deserialize_or_default;
 use crate::format::json::{BodyShape, SetupShape};
+use crate::format::lossy_text::LossyText;
 use crate::format::new_job::decoded;
 use crate::format::number::Number;
 use crate::format::schema;
@@ -39,7 +40,7 @@ use crate::net::replica_queries;
 use crate::types::{
     CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
-use crate::web::api::lossy_text::{LossyText, WithLossyText};
+use crate::web::api::lossy_text::WithLossyText;
 use crate::web::api::responses::Json;
 use crate::web::request::{Call, parse_wait_ms};
 use crate::web::response::misplaced;

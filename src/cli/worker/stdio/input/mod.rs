@@ -1,4 +1,4 @@
-//! Parses the lines that the application writes (`docs/stdio.md`).
+//! Parses the lines that the application writes (`docs/any-language.md`).
 
 use std::fmt;
 use std::io::{BufRead, Read};
@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::IgnoredAny;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::client::worker::remote::Shape;
 use crate::format::fields::{deserialize_one_or_many, deserialize_or_default};
+use crate::format::lossy_text::LossyText;
 use crate::format::raw_json::{raw_list_items, raw_members};
 use crate::format::{input_limits, values};
 use crate::jobs::next_step::NextStep;
@@ -98,19 +99,22 @@ struct Fields {
     ask: Option<u64>,
     inside: Option<u64>,
     result: IgnoredAny,
-    error: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    error: String,
     #[serde(rename = "final", deserialize_with = "deserialize_or_default")]
     is_final: bool,
-    retry_after_ms: Option<u64>,
+    retry_after_ms: Option<f64>,
     #[serde(deserialize_with = "deserialize_or_default")]
     hold_group: bool,
     #[serde(deserialize_with = "deserialize_or_default")]
     counts: bool,
     #[serde(deserialize_with = "deserialize_one_or_many")]
     cause: Option<Vec<u64>>,
-    log: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    log: String,
     progress: Option<f64>,
-    note: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    note: String,
     drain: Option<bool>,
     step: Option<String>,
     save: IgnoredAny,
@@ -125,6 +129,11 @@ struct Fields {
     #[serde(deserialize_with = "deserialize_or_default")]
     settled: bool,
     submit: IgnoredAny,
+}
+
+/// A job's data can put a lone surrogate into a message, and must not end the worker.
+fn deserialize_lossy<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
+    deserialize_or_default(deserializer).map(|LossyText(text)| text)
 }
 
 /// The text of each value of a line.
@@ -163,7 +172,9 @@ impl<'a> Members<'a> {
             return Ok(Duration::ZERO);
         }
         let text = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
-        values::duration(&text).map_err(|why| format!("`timeout`: {why}"))
+        let parse = |text| values::duration(text).map_err(|why| format!("`timeout`: {why}"));
+        // The time until a deadline is negative once that has passed.
+        text.strip_prefix('-').map_or_else(|| parse(&text), |it| parse(it).map(|_| Duration::ZERO))
     }
 }
 
@@ -219,27 +230,27 @@ impl Fields {
         }
         let run = parse_run(self.run.as_deref())?;
         Ok(match action {
-            "result" => Line::RunEnd(run, Ok(result_bytes(members.required(action, action)?)?)),
+            "result" => Line::RunEnd(run, result_outcome(members.required(action, action)?)),
             "save" => Line::StepEnd(run, needed_ask()?, Ok(verbatim()?.into())),
             "error" => match (ask, self.take_error()?) {
                 (Some(ask), error) => Line::StepEnd(run, ask, Err(error)),
                 (None, error) => Line::RunEnd(run, Err(error)),
             },
-            "log" => Line::Log(run, self.log.unwrap_or_default()),
-            "progress" => {
-                Line::Progress(run, percent(self.progress), self.note.unwrap_or_default())
-            }
+            "log" => Line::Log(run, self.log),
+            "progress" => Line::Progress(run, percent(self.progress), self.note),
             _ => Line::Request(run, needed_ask()?, self.into_request(action, text, members)?),
         })
     }
 
     fn take_error(&mut self) -> Result<AppError, String> {
-        let delay_ms = self.retry_after_ms.filter(|it| *it != 0);
+        // A computed delay may have a fraction, or be over already.
+        let delay_ms =
+            self.retry_after_ms.filter(|it| *it != 0.0).map(|it| whole(it.ceil()).max(1));
         // An excessive delay fails only its attempt, as in the libraries.
         let checked_ms = delay_ms.map(|_| 1);
         let next = NextStep::from_keys(self.is_final, checked_ms, self.hold_group)?;
         next.with_delay_counted_as_retry(self.counts)?;
-        let mut message = self.error.take().unwrap_or_default();
+        let mut message = std::mem::take(&mut self.error);
         let next = NextStep::from_keys(self.is_final, delay_ms, self.hold_group)
             .and_then(|next| next.with_delay_counted_as_retry(self.counts))
             .unwrap_or_else(|why| {
@@ -312,20 +323,24 @@ fn parse_run(run: Option<&str>) -> Result<Fence, String> {
 }
 
 /// A string is the result itself. Any other value is stored as its JSON.
-fn result_bytes(value: &str) -> Result<Bytes, String> {
-    let text = match value.starts_with('"') {
-        true => serde_json::from_str(value).map_err(|error| format!("result: {error}"))?,
-        false => value.to_owned(),
-    };
-    Ok(text.into())
+fn result_outcome(value: &str) -> Outcome {
+    if !value.starts_with('"') {
+        return Ok(value.to_owned().into());
+    }
+    serde_json::from_str::<String>(value).map(Bytes::from).map_err(|why| AppError {
+        message: format!("the result is not valid Unicode: {why}"),
+        next: NextStep::Final,
+        causes: Vec::new(),
+    })
 }
 
-#[expect(
-    clippy::cast_possible_truncation,
-    reason = "the cast saturates, and a percentage is whole"
-)]
+#[expect(clippy::cast_possible_truncation, reason = "the cast saturates")]
+fn whole(number: f64) -> u64 {
+    number as u64
+}
+
 fn percent(progress: Option<f64>) -> u8 {
-    progress.unwrap_or_default() as u8
+    whole(progress.unwrap_or_default()).try_into().unwrap_or(u8::MAX)
 }
 
 /// Reads the rest of a line that begins with `start`, and keeps only whom it concerns. Returns

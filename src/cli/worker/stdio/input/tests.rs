@@ -65,6 +65,21 @@ fn error_says_what_happens_next() {
 }
 
 #[test]
+fn computed_values_do_not_end_the_worker() {
+    assert_eq!(line(r#""log":"cut \ud83d""#), Ok(Line::Log(RUN, "cut \u{fffd}".into())));
+    let end = |keys| match line(keys) {
+        Ok(Line::RunEnd(RUN, Err(error))) => (error.message, error.next),
+        other => panic!("{keys}: {other:?}"),
+    };
+    assert_eq!(end(r#""error":"\udcff""#), ("\u{fffd}".into(), NextStep::Usual));
+    assert_eq!(end(r#""result":"\ud83d""#).1, NextStep::Final);
+    assert_eq!(end(r#""error":"e","retry_after_ms":1499.5"#).1, NextStep::RetryAfter(1500));
+    assert_eq!(end(r#""error":"e","retry_after_ms":-3"#).1, NextStep::RetryAfter(1));
+    assert_eq!(end(r#""error":"e","retry_after_ms":0.0"#).1, NextStep::Usual);
+    assert_eq!(action(r#""sleep":"s","timeout":"-1h0m5.5s""#), Action::Sleep(Duration::ZERO));
+}
+
+#[test]
 fn call_has_one_child_or_a_list() {
     let call = |keys: &str| match action(&format!(r#""call":"c","timeout":"1s",{keys}"#)) {
         Action::Call { children, shape, .. } => (children.join("|"), shape),
