@@ -32,8 +32,8 @@ import ("io"; "os")
 func main() { io.Copy(os.Stdout, os.Stdin) }
 """
 NODE = f"""
-const app = new (require(process.argv[1]).App)({{ name: 'bench', queue: 'orders' }});
-app.task('label', (order) => `label for ${{order}}`);
+const app = new (require(process.argv[1]).App)({{ name: 'bench' }});
+app.task('label', {{ queue: 'orders' }}, (order) => `label for ${{order}}`);
 app.work({{ slots: {SLOTS} }});
 """
 

@@ -125,7 +125,7 @@ def lists_show_the_name_that_a_sender_needs(queue: ClusterQueue) -> None:
 
 
 def replaced_value_keeps_the_steps(queue: ClusterQueue) -> None:
-    is_typed = queue.world.library.name not in ("shell", "http")
+    is_typed = queue.world.library.name not in ("shell", "http", "go")
     for action, key in [(f"need:{SIGNAL}", {}), ("round:0", {"key": "event-7"})]:
         job = queue.submit("step:charge", action, "fail:")
         job.suspended()

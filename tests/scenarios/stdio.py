@@ -342,8 +342,8 @@ def parent() -> str:
 
 NODE_PARENT = """
 import { App } from 'PACKAGE/dist/index.js';
-const quotes = new App({ name: 'parent', queue: 'tasks' }).task('quotes', () => null);
-export const app = new App({ name: 'parent', queue: 'tasks' });
+const quotes = new App({ name: 'parent' }).task('quotes', () => null);
+export const app = new App({ name: 'parent' });
 app.task('parent', (_, job) => job.call('child', quotes.with({ count: 2 }), { timeout: '1h' }));
 """
 

@@ -1,4 +1,4 @@
-//! `worker --stdio`: runs jobs in the application that has started this process (`docs/any-language.md`).
+//! `worker --stdio`: runs jobs in the parent process (`docs/any-language.md`).
 //!
 //! The library worker keeps the leases, and has a thread for each attempt. That thread passes the
 //! job to the application, and serves its requests. One more thread reads the application's lines,
@@ -19,7 +19,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use async_std::future::timeout;
 use futures::channel::{mpsc, oneshot};
 use futures::future::Fuse;
 use futures::{FutureExt, StreamExt};
@@ -100,7 +99,7 @@ pub(super) fn run(
         let ended = supervise(worker, &link, events, signals).await;
         link.end_output();
         if matches!(ended, Ok(Ok(_))) {
-            let _is_unread = timeout(FLUSH_TIMEOUT, written).await.is_err();
+            clock::timeout_at(clock::now().after(FLUSH_TIMEOUT), written).await;
         }
         ended
     })

@@ -1,3 +1,5 @@
+//! Tests of the parser of the application's lines.
+
 use super::*;
 
 const RUN: Fence = Fence(7);
