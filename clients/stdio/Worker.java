@@ -1,5 +1,5 @@
 // Runs raftq jobs inside a Java service. Copy this file, and replace main. It needs Java 17 and
-// Gson. raftq's docs/any-language.md specifies the lines.
+// Gson: java -cp gson.jar Worker.java. raftq's docs/any-language.md specifies the lines.
 
 import com.google.gson.*;
 import java.io.*;
@@ -29,8 +29,10 @@ public final class Worker {
         }
     }
 
-    /** An attempt. Within a step, use the Job that its work receives. */
-    public record Job(Worker worker, JsonObject line, long inside) {
+    /** An attempt. */
+    public record Job(Worker worker, JsonObject line) {
+        private static final ThreadLocal<Long> STEP = ThreadLocal.withInitial(() -> 0L);
+
         public byte[] payload() {
             return line.has("payload")
                     ? line.get("payload").getAsString().getBytes(StandardCharsets.UTF_8)
@@ -45,26 +47,28 @@ public final class Worker {
         }
 
         /** Makes a request, and returns its value. A step needs work, which runs unless saved. */
-        public JsonElement ask(Map<String, ?> request, Handler... work) {
+        public JsonElement ask(Map<String, ?> request, Callable<?>... work) {
             long ask = worker.lastAsk.incrementAndGet();
             var all = new HashMap<String, Object>(request);
-            all.putAll(Map.of("ask", ask, "inside", inside));
+            all.putAll(Map.of("ask", ask, "inside", STEP.get()));
             var reply = worker.expectReply(ask);
             send(all);
             if (reply.join().has("go")) {
                 reply = worker.expectReply(ask);
-                new Job(worker, line, ask).finish(work[0]);
+                finish(ask, work[0]);
             }
             if (!reply.join().has("value")) throw new Failure(reply.join());
             return reply.join().get("value");
         }
 
         /** Runs a handler or a step's work, and sends its value as JSON, or its error. */
-        private void finish(Handler work) {
-            var end = new HashMap<String, Object>(Map.of("ask", inside));
+        private void finish(long step, Callable<?> work) {
+            var end = new HashMap<String, Object>(Map.of("ask", step));
+            long outer = STEP.get();
+            STEP.set(step);
             try {
-                var value = GSON.toJsonTree(work.handle(this));
-                end.put(inside == 0 ? "result" : "save", inside == 0 ? GSON.toJson(value) : value);
+                var value = GSON.toJsonTree(work.call());
+                end.put(step == 0 ? "result" : "save", step == 0 ? GSON.toJson(value) : value);
             } catch (Throwable error) {
                 var text = new StringJoiner(": ");
                 for (var cause = error; cause != null; cause = cause.getCause()) {
@@ -78,6 +82,7 @@ public final class Worker {
                 }
                 end.put("error", text.toString());
             }
+            STEP.set(outer);
             send(end);
         }
     }
@@ -113,7 +118,8 @@ public final class Worker {
                 Optional.ofNullable(threads.get(run)).ifPresent(Thread::interrupt);
             } else {
                 var thread = new Thread(() -> {
-                    new Job(this, line, 0).finish(handler);
+                    var job = new Job(this, line);
+                    job.finish(0, () -> handler.handle(job));
                     threads.remove(run);
                 });
                 threads.put(run, thread);
@@ -136,7 +142,7 @@ public final class Worker {
         try {
             code = new Worker("--queue", "mail", "--slots", "8").work(job -> {
                 var to = new String(job.payload(), StandardCharsets.UTF_8);
-                return job.ask(Map.of("step", "send"), step -> "sent to " + to);
+                return job.ask(Map.of("step", "send"), () -> "sent to " + to);
             });
         } catch (IOException error) {
             error.printStackTrace();

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"runtime/debug"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -19,9 +20,9 @@ import (
 type Line = map[string]any
 
 type Job struct {
-	Run, ID, Payload string
-	Binary           []byte `json:"payload_base64"`
-	Meta             map[string]string
+	Run, ID, Queue, Payload string
+	Binary                  []byte `json:"payload_base64"`
+	Meta                    map[string]string
 }
 
 // Error is a failed request. A handler can also return its own, with Final or RetryAfterMs.
@@ -55,7 +56,8 @@ func Send(ctx context.Context, line Line) error {
 	return json.NewEncoder(pipe).Encode(line) // One Write, which no other goroutine interrupts.
 }
 
-// Ask makes a request, and returns its value. A step needs work, which runs unless it is saved.
+// Ask makes a request, and returns its value. A step needs work, which runs unless it is saved,
+// and must use the context that it gets. A submit works with any context.
 func Ask[T any](ctx context.Context, line Line, work ...func(context.Context) (T, error)) (T, error) {
 	var value T
 	ask, reply := lastAsk.Add(1), make(chan message, 1)
@@ -83,7 +85,7 @@ func finish[T any](ctx context.Context, line Line, work func(context.Context) (T
 	err := errors.New("the goroutine has exited")
 	defer func() {
 		if cause := recover(); cause != nil {
-			err = fmt.Errorf("panic: %v", cause)
+			err = fmt.Errorf("panic: %v\n%s", cause, debug.Stack())
 		}
 		if known := new(Error); err != nil {
 			errors.As(err, &known)

@@ -7,18 +7,18 @@ require 'json'
 
 # Starts `raftq worker --stdio`, and runs each job in a thread.
 class Worker
-  # A failed request. A handler can also raise its own, with 'final' or 'retry_after_ms'.
+  # A failed request. A handler can also raise its own, with `final:` or `retry_after_ms:`.
   class Failure < StandardError
     attr_reader :line
 
     def initialize(line)
-      @line = line
-      super(line.fetch('error', 'unwinding'))
+      @line = line.transform_keys(&:to_s)
+      super(@line.fetch('error', 'unwinding'))
     end
   end
 
-  # An attempt. Within a step, use the job that its block receives.
-  Job = Struct.new(:worker, :line, :inside) do
+  # An attempt.
+  Job = Struct.new(:worker, :line) do
     def payload = line['payload'] || line['payload_base64'].unpack1('m')
 
     # Returns why the handler should stop, or nil.
@@ -30,10 +30,10 @@ class Worker
     # Makes a request, and returns its value. A step needs a block, which runs unless it is saved.
     def ask(**request, &work)
       worker.with_replies do |ask, replies|
-        tell(ask:, inside:, **request)
+        tell(ask:, inside: Thread.current[:raftq_step], **request)
         reply = replies.pop
         if reply['go']
-          Job.new(worker, line, ask).finish(&work)
+          finish(ask, &work)
           reply = replies.pop
         end
         reply.fetch('value') { raise Failure, reply }
@@ -41,13 +41,16 @@ class Worker
     end
 
     # Runs a handler or a step's block, and sends its value as JSON, or its error.
-    def finish
+    def finish(ask = nil)
+      outer = Thread.current[:raftq_step]
+      Thread.current[:raftq_step] = ask
       value = Thread.handle_interrupt(Exception => :immediate) { yield self }
-      is_sent = inside ? tell(ask: inside, save: value) : tell(result: JSON.generate(value))
+      is_sent = ask ? tell(ask:, save: value) : tell(result: JSON.generate(value))
     rescue Exception => e # Every run and step needs its answer.
-      is_sent = tell(ask: inside, **keys_of(e))
+      is_sent = tell(ask:, **keys_of(e))
     ensure
-      tell(ask: inside, error: 'the block was left by a return or a timeout') unless is_sent
+      Thread.current[:raftq_step] = outer
+      tell(ask:, error: 'the block was left by a return or a timeout') unless is_sent
     end
 
     def keys_of(error)
@@ -102,7 +105,7 @@ class Worker
   def start(line, &handler)
     @jobs[line['run']] = line
     Thread.new do
-      Job.new(self, line, nil).finish(&handler)
+      Job.new(self, line).finish(&handler)
       @jobs.delete(line['run'])
     end
   end

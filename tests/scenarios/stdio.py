@@ -137,6 +137,29 @@ def oversized_result_fails_only_its_job(world: World) -> None:
     expect(output(neighbour), "x" * 16384)
 
 
+def invalid_value_fails_only_its_job(world: World) -> None:
+    app = Application(world)
+    for request, why in [
+        ({"sleep": "s", "timeout": "soon"}, "invalid timeout"),
+        ({"step": ""}, "name"),
+        ({"cursor": "c", "save": 1}, "not open"),
+        ({"step": "s", "inside": 9}, "not a running step"),
+        ({"call": "c", "timeout": "1h", "job": {"payload": "", "retrys": 1}}, "retrys"),
+    ]:
+        job, run = submit(world, retries=3), app.next_run()
+        reply = app.ask(run=run, **request)
+        app.send(run=run, error=reply.get("error", "unwinding"), cause=1)
+        assert why in job.error() and job.info()["attempt"] == 1, job.info()
+
+
+def log_says_that_a_step_delays_a_wait(world: World) -> None:
+    app = Application(world)
+    job, run = submit(world), app.next_run()
+    expect(app.ask(run=run, step="a"), {"go": True})
+    app.send(run=run, ask=2, sleep="nap", timeout="1h")
+    world.follow(job).wait_for_log("running steps")
+
+
 def late_lines_do_not_end_the_worker(world: World) -> None:
     app = Application(world)
     job, run = submit(world, **{"kill-after": "100ms"}), app.next_run()
@@ -435,6 +458,8 @@ TABLE: dict[str, Callable[[World], None]] = {
     "lines/run": run_has_the_job_and_results_are_verbatim,
     "lines/replay": values_survive_a_replay_verbatim,
     "lines/oversized": oversized_result_fails_only_its_job,
+    "lines/values": invalid_value_fails_only_its_job,
+    "lines/delayed-wait": log_says_that_a_step_delays_a_wait,
     "lines/late": late_lines_do_not_end_the_worker,
     "ends/input": end_of_input_costs_an_attempt_unless_it_follows_a_drain,
     "ends/drain": drain_finishes_jobs_and_submits,

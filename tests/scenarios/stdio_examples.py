@@ -1,8 +1,9 @@
 """Builds the Go, Java and Ruby examples of `worker --stdio`, with the scenarios' tasks.
 
-They have two tasks of their own, for the examples' handling of errors:
+They have tasks of their own, for the examples' handling of errors:
 
     escape {}      leaves a step without a result or an ordinary exception, and fails
+    nested {}      sleeps inside a step
     redo {name}    runs the step "store", which records `store`, and fails finally at its first
                    call. It then runs another step, and asks for a delayed retry with that cause.
 """
@@ -21,7 +22,7 @@ TASKS = Path(__file__).resolve().parent / "stdio"
 EXAMPLES = Path(__file__).resolve().parents[2] / "clients/stdio"
 GSON = os.environ.get("GSON_JAR", "/usr/share/java/gson.jar")
 LANGUAGES = ("go", "java", "ruby")
-TASK_NAMES = "hold fail crash quotes steps phases waits misuse ship escape redo"
+TASK_NAMES = "hold fail crash quotes steps phases waits misuse ship escape nested redo"
 
 # The rows need no peak speed, and many JVMs start at once.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-XX:-UsePerfData", "-cp"]
@@ -75,6 +76,13 @@ def escaped_step_is_not_saved(world: World) -> None:
     expect(world.get(f"jobs/{job.id}/checkpoints")["checkpoints"], [])
 
 
+def wait_inside_a_step_fails_its_job(world: World) -> None:
+    world.cluster()
+    world.worker()
+    job = world.submit("nested", {}, "--retries", "3")
+    assert "inside a step" in job.error() and job.info()["attempt"] == 1, job.info()
+
+
 def delayed_retry_runs_its_cause_again(world: World) -> None:
     world.cluster()
     world.worker()
@@ -85,5 +93,6 @@ def delayed_retry_runs_its_cause_again(world: World) -> None:
 
 EXAMPLE_TABLE = {
     "examples/escape": escaped_step_is_not_saved,
+    "examples/nested": wait_inside_a_step_fails_its_job,
     "examples/redo": delayed_retry_runs_its_cause_again,
 }

@@ -48,9 +48,9 @@ final class Tasks {
             for (int next = 0; next < number("count"); next++) {
                 var name = String.valueOf(next);
                 var value = name + ":" + job.line().get("run").getAsString();
-                values.add(job.ask(Map.of("step", name), step -> {
+                values.add(job.ask(Map.of("step", name), () -> {
                     note("run:" + value);
-                    step.send(Map.of("log", "in step " + name));
+                    job.send(Map.of("log", "in step " + name));
                     Thread.sleep(number("pause_ms"));
                     if (argument.get("hold_at").toString().equals(name)) awaitRelease();
                     return value;
@@ -61,13 +61,13 @@ final class Tasks {
 
         Object redo() {
             try {
-                return job.ask(Map.of("step", "store"), step -> {
+                return job.ask(Map.of("step", "store"), () -> {
                     note("store");
                     if (job.line().get("attempt").getAsInt() > 1) return "stored";
                     throw new Worker.Failure(Map.of("error", "declined", "final", true));
                 });
             } catch (Worker.Failure failure) {
-                job.ask(Map.of("step", "alert"), step -> null);
+                job.ask(Map.of("step", "alert"), () -> null);
                 var retry = new Worker.Failure(Map.of("error", "later", "retry_after_ms", 100));
                 retry.initCause(failure);
                 throw retry;
@@ -88,10 +88,12 @@ final class Tasks {
                 case "steps":
                     return steps();
                 case "misuse":
-                    job.ask(Map.of("step", "twice"), step -> "x".repeat(number("bytes")));
-                    return job.ask(Map.of("step", "twice"), step -> "");
+                    job.ask(Map.of("step", "twice"), () -> "x".repeat(number("bytes")));
+                    return job.ask(Map.of("step", "twice"), () -> "");
                 case "escape":
-                    return job.ask(Map.of("step", "left"), step -> { throw new StackOverflowError(); });
+                    return job.ask(Map.of("step", "left"), () -> { throw new StackOverflowError(); });
+                case "nested":
+                    return job.ask(Map.of("step", "outer"), () -> job.ask(Map.of("sleep", "nap", "timeout", "1s")));
                 case "redo":
                     return redo();
                 case "ship":

@@ -202,6 +202,9 @@ func handle(ctx Context, job Job) (any, error) {
 		return nil, inOrder(ctx, twice, twice)
 	case "escape":
 		return Ask(ctx, Line{"step": "left"}, func(Context) (any, error) { runtime.Goexit(); return 1, nil })
+	case "nested":
+		nap := func(ctx Context) (any, error) { return Ask[any](ctx, Line{"sleep": "nap", "timeout": "1s"}) }
+		return Ask(ctx, Line{"step": "outer"}, nap)
 	case "redo":
 		err := step(ctx, "store", func(Context) error {
 			if t.record("store"); t.count("store") == 1 {

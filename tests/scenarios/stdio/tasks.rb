@@ -34,6 +34,7 @@ Task = Struct.new(:job, :argument) do
 
   def crash = exit!(70)
   def quotes = '"' * argument['count']
+  def nested = job.ask(step: 'outer') { job.ask(sleep: 'nap', timeout: '1s') }
   def added = 'added'
   def misuse = 2.times { job.ask(step: 'twice') { 'x' * argument['bytes'] } }
 
@@ -47,11 +48,11 @@ Task = Struct.new(:job, :argument) do
   def redo
     job.ask(step: 'store') do
       record 'store'
-      job.line['attempt'] > 1 ? 'stored' : raise(Worker::Failure, { 'error' => 'declined', 'final' => true })
+      job.line['attempt'] > 1 ? 'stored' : raise(Worker::Failure, { error: 'declined', final: true })
     end
   rescue Worker::Failure
     job.ask(step: 'alert') { nil }
-    raise Worker::Failure, { 'error' => 'later', 'retry_after_ms' => 100 }
+    raise Worker::Failure, { error: 'later', retry_after_ms: 100 }
   end
 
   def ship

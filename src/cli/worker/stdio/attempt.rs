@@ -95,6 +95,14 @@ impl From<Failure> for Rejection {
 
 impl Attempt {
     async fn serve(self: Arc<Self>, ask: Ask, Request { name, inside, action }: Request) {
+        let is_wait =
+            matches!(action, Action::Sleep(_) | Action::Wait { .. } | Action::Call { .. });
+        if is_wait && inside.is_none() && !self.lock().steps.is_empty() {
+            self.job.0.log(format!(
+                "raftq: {name:?} begins when the running steps have finished. If a step has asked \
+                 for it, that never happens: wait before or after the step"
+            ));
+        }
         let step = inside.map(|id| self.lock().steps.get(&id).copied().ok_or(id));
         let result = match step.transpose() {
             Ok(step) => self.job.request_from(step, self.perform(&ask, &name, action)).await,
@@ -146,7 +154,7 @@ impl Attempt {
             Action::Call { children, shape, timeout } => {
                 return self.call(name, &children, shape, timeout).await;
             }
-            Action::Oversized(why) => return Err(self.job.reject(why).into()),
+            Action::Invalid(why) => return Err(self.job.reject(format!("{name:?}: {why}")).into()),
         };
         Ok(Reply::value(&value))
     }

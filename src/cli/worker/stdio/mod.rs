@@ -153,10 +153,11 @@ async fn supervise(
             event = events.select_next_some() => match event {
                 Event::Drain => is_draining = true,
                 Event::Unwritable if is_released => {}
-                event if matches!(fault, None | Some(Event::Unwritable)) => {
-                    (fault, deadline) = (Some(event), tasks::sleep(FAULT_GRACE).boxed().fuse());
+                Event::Closed | Event::Unwritable | Event::InvalidLine(..) | Event::Stuck(_) => {
+                    if matches!(fault, None | Some(Event::Unwritable)) {
+                        (fault, deadline) = (Some(event), tasks::sleep(FAULT_GRACE).boxed().fuse());
+                    }
                 }
-                _later => {}
             },
             ended = work => report = Some(ended?),
             () = deadline => break,

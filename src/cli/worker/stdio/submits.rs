@@ -36,7 +36,7 @@ impl Submits {
     pub(super) fn start(&self, ask: Ask, text: Result<String, String>) {
         let bytes = text.as_ref().map_or(0, String::len);
         let job = text.and_then(|text| parse_job(&text, &QueueName::default()));
-        let job = match job {
+        let (job, has_id) = match job {
             Ok(_) if self.open_bytes.load(Ordering::Relaxed) + bytes > OPEN_BYTES_MAX => {
                 let why = format!(
                     "{} MiB of submits have no reply yet: wait for some, and submit again",
@@ -44,7 +44,7 @@ impl Submits {
                 );
                 return ask.reply(json!({ "error": why }).into());
             }
-            Ok((job, _)) => job,
+            Ok(job) => job,
             Err(why) => return ask.reply(json!({ "error": why, "final": true }).into()),
         };
         let (client, open_bytes) = (self.client.clone(), Arc::clone(&self.open_bytes));
@@ -54,7 +54,11 @@ impl Submits {
             let result = client.submit(job).await;
             open_bytes.fetch_sub(bytes, Ordering::Relaxed);
             ask.reply(Reply::from(match result {
-                Ok(submitted) => json!({ "value": SubmittedShape::from(&submitted) }),
+                Ok(mut submitted) => {
+                    // Only this submit, before a retry, can have created a job with a fresh id.
+                    submitted.created |= !has_id && submitted.id == id;
+                    json!({ "value": SubmittedShape::from(&submitted) })
+                }
                 Err(error) if error.is_definite() => json!({ "error": error.to_string() }),
                 Err(error) => json!({ "error": error.to_string(), "unknown": id.to_string() }),
             }));

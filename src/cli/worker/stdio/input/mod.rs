@@ -25,6 +25,9 @@ const ACTIONS: [&str; 12] = [
     "call", "submit",
 ];
 
+/// The actions whose value is a name.
+const NAMED_ACTIONS: [&str; 5] = ["step", "cursor", "sleep", "wait_for", "call"];
+
 /// The keys whose empty values count, unless the line has an error.
 const VALUE_KEYS: [&str; 2] = ["result", "save"];
 
@@ -87,8 +90,8 @@ pub(super) enum Action {
         shape: Shape,
         timeout: Duration,
     },
-    /// The line was too long to read.
-    Oversized(String),
+    /// A value is invalid. It may come from the job's data, so only that job fails.
+    Invalid(String),
 }
 
 /// The keys of a line. A value that is kept verbatim is only skipped here.
@@ -166,15 +169,17 @@ impl<'a> Members<'a> {
         self.given(key).ok_or_else(|| format!("a line with `{action}` needs `{key}`"))
     }
 
-    fn timeout(&self, action: &str) -> Result<Duration, String> {
-        let value = self.required(action, "timeout")?;
-        if matches!(value, "0" | "0.0") {
-            return Ok(Duration::ZERO);
-        }
+    /// Builds an action from its timeout.
+    fn timed(&self, key: &str, action: impl FnOnce(Duration) -> Action) -> Result<Action, String> {
+        let value = self.required(key, "timeout")?;
         let text = serde_json::from_str(value).unwrap_or_else(|_| value.to_owned());
-        let parse = |text| values::duration(text).map_err(|why| format!("`timeout`: {why}"));
-        // The time until a deadline is negative once that has passed.
-        text.strip_prefix('-').map_or_else(|| parse(&text), |it| parse(it).map(|_| Duration::ZERO))
+        let timeout = match text.strip_prefix('-') {
+            // The time until a deadline is negative once that has passed.
+            Some(past) => values::duration(past).map(|_| Duration::ZERO),
+            None if matches!(value, "0" | "0.0") => Ok(Duration::ZERO),
+            None => values::duration(&text),
+        };
+        Ok(timeout.map_or_else(|why| Action::Invalid(format!("invalid timeout: {why}")), action))
     }
 }
 
@@ -213,7 +218,10 @@ fn parse(line: &[u8]) -> Result<Line, String> {
 impl Fields {
     fn into_line(mut self, text: &str, members: &Members<'_>) -> Result<Line, String> {
         let has = |key: &&str| members.get(key).is_some();
-        let action = match ["cursor"].into_iter().chain(ACTIONS).find(has) {
+        // The library rejects an empty name, which may come from the job's data.
+        let is_unnamed = |key: &&str| has(&"ask") && members.given(key) == Some("\"\"");
+        let action = ["cursor"].into_iter().chain(ACTIONS).find(has);
+        let action = match action.or_else(|| NAMED_ACTIONS.into_iter().find(is_unnamed)) {
             Some(action) => action,
             None if has(&"note") => "progress",
             None if is_empty_update(members) => return Ok(Line::Empty),
@@ -268,10 +276,10 @@ impl Fields {
                 Some(value) => (self.cursor, Action::SaveCursor(value.to_owned().into())),
                 None => (self.cursor, Action::OpenCursor),
             },
-            "sleep" => (self.sleep, Action::Sleep(members.timeout(key)?)),
+            "sleep" => (self.sleep, members.timed(key, Action::Sleep)?),
             "wait_for" => {
                 let signal = self.signal.filter(|it| !it.is_empty());
-                (self.wait_for, Action::Wait { signal, timeout: members.timeout(key)? })
+                (self.wait_for, members.timed(key, |timeout| Action::Wait { signal, timeout })?)
             }
             _ => {
                 let listed = raw_list_items(text, "jobs").unwrap_or_default();
@@ -286,7 +294,10 @@ impl Fields {
                     }
                 };
                 let children = children.into_iter().map(str::to_owned).collect();
-                (self.call, Action::Call { children, shape, timeout: members.timeout(key)? })
+                (
+                    self.call,
+                    members.timed(key, |timeout| Action::Call { children, shape, timeout })?,
+                )
             }
         };
         let inside = self.inside.filter(|it| *it != 0).map(AskId);
@@ -386,7 +397,7 @@ fn skip_oversized(
             run.map(|run| Line::StepEnd(run, ask, failed(NextStep::Final)))
         }
         ("save" | "job" | "jobs", Some(ask)) => {
-            let request = Request { name: key, inside: None, action: Action::Oversized(why) };
+            let request = Request { name: key, inside: None, action: Action::Invalid(why) };
             run.map(|run| Line::Request(run, ask, request))
         }
         _ => Err(why),

@@ -78,14 +78,22 @@ fn computed_values_do_not_end_the_worker() {
     assert_eq!(end(r#""error":"e","retry_after_ms":1499.5"#).1, NextStep::RetryAfter(1500));
     assert_eq!(end(r#""error":"e","retry_after_ms":-3"#).1, NextStep::RetryAfter(1));
     assert_eq!(end(r#""error":"e","retry_after_ms":0.0"#).1, NextStep::Usual);
+    for timeout in ["5", r#""soon""#, r#""""#, "null"] {
+        assert!(matches!(
+            action(&format!(r#""sleep":"s","timeout":{timeout}"#)),
+            Action::Invalid(_)
+        ));
+    }
+    assert_eq!(action(r#""step":"""#), Action::Step);
     assert_eq!(action(r#""sleep":"s","timeout":"-1h0m5.5s""#), Action::Sleep(Duration::ZERO));
 }
 
 #[test]
 fn call_has_one_child_or_a_list() {
-    let call = |keys: &str| match action(&format!(r#""call":"c","timeout":"1s",{keys}"#)) {
-        Action::Call { children, shape, .. } => (children.join("|"), shape),
-        other => panic!("{keys}: {other:?}"),
+    let call = |keys: &str| {
+        let action = action(&format!(r#""call":"c","timeout":"1s",{keys}"#));
+        let Action::Call { children, shape, .. } = action else { panic!("{keys}: {action:?}") };
+        (children.join("|"), shape)
     };
     assert_eq!(call(r#""job":{"payload":1.0}"#), (r#"{"payload":1.0}"#.into(), Shape::One));
     assert_eq!(call(r#""jobs":[ ]"#), (String::new(), Shape::All));
@@ -107,7 +115,6 @@ fn unclear_lines_are_rejected() {
         (r#""error":5"#, "error: invalid type"),
         (r#""step":"s""#, "needs an `ask`"),
         (r#""ask":1,"wait_for":"w""#, "needs `timeout`"),
-        (r#""ask":1,"sleep":"s","timeout":5"#, "`timeout`: "),
         (r#""ask":1,"call":"c","timeout":"1s""#, "either `job`"),
         (r#""drain":true"#, "cannot have `run`"),
         (r#""result":1}{"a":1"#, "trailing characters"),
