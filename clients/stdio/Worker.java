@@ -46,7 +46,10 @@ public final class Worker {
             worker.write(all);
         }
 
-        /** Makes a request, and returns its value. A step needs work, which runs unless saved. */
+        /**
+         * Makes a request, and returns its value. A step needs work, which runs unless it is saved,
+         * and must make its own requests on the same thread.
+         */
         public JsonElement ask(Map<String, ?> request, Callable<?>... work) {
             long ask = worker.lastAsk.incrementAndGet();
             var all = new HashMap<String, Object>(request);

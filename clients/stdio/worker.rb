@@ -27,7 +27,8 @@ class Worker
     # Writes a line about this job, such as `tell(log: 'text')`.
     def tell(**keys) = worker.write(run: line['run'], **keys)
 
-    # Makes a request, and returns its value. A step needs a block, which runs unless it is saved.
+    # Makes a request, and returns its value. A step needs a block, which runs unless it is saved,
+    # and must make its own requests on the same thread.
     def ask(**request, &work)
       worker.with_replies do |ask, replies|
         tell(ask:, inside: Thread.current[:raftq_step], **request)
@@ -50,7 +51,8 @@ class Worker
       is_sent = tell(ask:, **keys_of(e))
     ensure
       Thread.current[:raftq_step] = outer
-      tell(ask:, error: 'the block was left by a return or a timeout') unless is_sent
+      # When the process exits, the worker requeues the job instead.
+      tell(ask:, error: 'the block was left by a return or a timeout') if !is_sent && Thread.main.alive?
     end
 
     def keys_of(error)

@@ -119,14 +119,20 @@ struct Fields {
     #[serde(deserialize_with = "deserialize_lossy")]
     note: String,
     drain: Option<bool>,
-    step: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    step: String,
     save: IgnoredAny,
-    cursor: Option<String>,
-    sleep: Option<String>,
-    wait_for: Option<String>,
-    signal: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    cursor: String,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    sleep: String,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    wait_for: String,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    signal: String,
     timeout: IgnoredAny,
-    call: Option<String>,
+    #[serde(deserialize_with = "deserialize_lossy")]
+    call: String,
     job: IgnoredAny,
     jobs: Option<Vec<IgnoredAny>>,
     #[serde(deserialize_with = "deserialize_or_default")]
@@ -134,7 +140,7 @@ struct Fields {
     submit: IgnoredAny,
 }
 
-/// A job's data can put a lone surrogate into a message, and must not end the worker.
+/// A job's data can put a lone surrogate into a message or name, and must not end the worker.
 fn deserialize_lossy<'de, D: Deserializer<'de>>(deserializer: D) -> Result<String, D::Error> {
     deserialize_or_default(deserializer).map(|LossyText(text)| text)
 }
@@ -252,8 +258,8 @@ impl Fields {
 
     fn take_error(&mut self) -> Result<AppError, String> {
         // A computed delay may have a fraction, or be over already.
-        let delay_ms =
-            self.retry_after_ms.filter(|it| *it != 0.0).map(|it| whole(it.ceil()).max(1));
+        let is_delay = |ms: &f64| *ms > 0.0 || self.counts || self.hold_group;
+        let delay_ms = self.retry_after_ms.filter(is_delay).map(|ms| whole(ms.ceil()).max(1));
         // An excessive delay fails only its attempt, as in the libraries.
         let checked_ms = delay_ms.map(|_| 1);
         let next = NextStep::from_keys(self.is_final, checked_ms, self.hold_group)?;
@@ -278,7 +284,7 @@ impl Fields {
             },
             "sleep" => (self.sleep, members.timed(key, Action::Sleep)?),
             "wait_for" => {
-                let signal = self.signal.filter(|it| !it.is_empty());
+                let signal = Some(self.signal).filter(|it| !it.is_empty());
                 (self.wait_for, members.timed(key, |timeout| Action::Wait { signal, timeout })?)
             }
             _ => {
@@ -301,7 +307,7 @@ impl Fields {
             }
         };
         let inside = self.inside.filter(|it| *it != 0).map(AskId);
-        Ok(Request { name: name.unwrap_or_default(), inside, action })
+        Ok(Request { name, inside, action })
     }
 }
 

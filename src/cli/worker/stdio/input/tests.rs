@@ -76,7 +76,12 @@ fn computed_values_do_not_end_the_worker() {
     assert_eq!(end(r#""error":"\udcff""#), ("\u{fffd}".into(), NextStep::Usual));
     assert_eq!(end(r#""result":"\ud83d""#).1, NextStep::Final);
     assert_eq!(end(r#""error":"e","retry_after_ms":1499.5"#).1, NextStep::RetryAfter(1500));
-    assert_eq!(end(r#""error":"e","retry_after_ms":-3"#).1, NextStep::RetryAfter(1));
+    assert_eq!(end(r#""error":"e","retry_after_ms":-1"#).1, NextStep::Usual);
+    assert_eq!(
+        end(r#""error":"e","retry_after_ms":0,"hold_group":true"#).1,
+        NextStep::HoldGroup(1)
+    );
+    assert_eq!(action(r#""step":"a\ud83d""#), Action::Step);
     assert_eq!(end(r#""error":"e","retry_after_ms":0.0"#).1, NextStep::Usual);
     for timeout in ["5", r#""soon""#, r#""""#, "null"] {
         assert!(matches!(
