@@ -436,14 +436,12 @@ def either_process_ends_with_the_other(world: World) -> None:
 
 def largest_jobs_need_bounded_memory(world: World, count: int, slots: int) -> None:
     app = Application(world, "--slots", slots)
-    job = json.dumps({"queue": "q", "payload": "\1" * MIB, "keep-output": "1MiB", "lease": "5m"})
     for _ in range(count // slots):
-        ids = [world.post("jobs", json.loads(job))["id"] for _ in range(slots)]
+        ids = [submit(world, "\1" * MIB, **{"keep-output": "1MiB"}).id for _ in range(slots)]
         for line in [app.read() for _ in ids]:
             app.send(run=line["run"], result=line["payload"])
         world.raftq("wait", *ids)
         expect(world.call("result", ids[0]).stdout, "\1" * MIB)
-        world.raftq("purge", *ids)
     # Each control character takes six bytes in a line.
     assert app.peak_mib() < 100 + 16 * slots, app.peak_mib()
 
