@@ -67,7 +67,9 @@ def command_line(world: World, path: Path, call: Call) -> list[object]:
     if isinstance(call, list):
         for child in call:
             actions = " ".join(child.argument["actions"])
-            child.name.with_suffix(".actions").write_text(f"{actions}\n")
+            # A child that is starting must not read a truncated file.
+            child.name.with_suffix(".new").write_text(f"{actions}\n")
+            child.name.with_suffix(".new").replace(child.name.with_suffix(".actions"))
         path.with_suffix(".lines").write_text("".join(f"{it.name}\n" for it in call))
         words += ["--each-line", path.with_suffix(".lines")]
     name = "{line}" if isinstance(call, list) else call.name
