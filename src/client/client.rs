@@ -31,6 +31,7 @@ use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::{JobView, Status};
 use crate::jobs::queue_rules::QueueChange;
 use crate::transport::dns::Names;
+use crate::transport::local::LocalNode;
 use crate::transport::tls::Connector;
 use crate::types::{JobId, QueueName, WorkerId};
 use crate::wire::health::Health;
@@ -93,6 +94,7 @@ pub struct Builder {
     names: Names,
     token: Credential<Secret>,
     tls: Credential<Connector>,
+    local: Option<Arc<dyn LocalNode>>,
 }
 
 /// The timeout and the target node of a single request.
@@ -179,6 +181,14 @@ impl Builder {
         self
     }
 
+    /// Reaches the node of this process without a socket, and with that node's own rights.
+    #[cfg(feature = "server")]
+    #[must_use]
+    pub(crate) fn local_node(mut self, node: Arc<dyn LocalNode>) -> Self {
+        self.local = Some(node);
+        self
+    }
+
     /// Loads the token, the CA certificate and the client certificate as the `raftq` command does.
     ///
     /// The sources are `RAFTQ_TOKEN`, `RAFTQ_TOKEN_FILE`, `RAFTQ_CA`, `RAFTQ_CERT` and
@@ -252,8 +262,8 @@ impl Builder {
         }
         let seeds = self.seeds.iter().map(|seed| Addr::from(seed.as_str()));
         let cluster = Cluster::new(seeds, self.seed.unwrap_or_else(|| fastrand::u64(..)));
-        let Self { names, agent, token, tls, connect_timeout, .. } = self;
-        let settings = Settings { names, agent, token, tls, connect_timeout };
+        let Self { names, agent, token, tls, local, connect_timeout, .. } = self;
+        let settings = Settings { names, agent, token, tls, local, connect_timeout };
         let pool = Pool::new(cluster, Arc::new(settings));
         let order = Some(Arc::default());
         Ok(Client { pool, request_timeout: self.request_timeout, relay: None, order })
@@ -273,6 +283,7 @@ impl Client {
             names: Names::default(),
             token: Credential::fixed(None),
             tls: Credential::fixed(None),
+            local: None,
         }
     }
 

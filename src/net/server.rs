@@ -85,6 +85,9 @@ pub(crate) fn start_with_budgets(
         }
     }
     let ctx = Arc::new(Ctx::new(config, shared, names, sizes));
+    if let Some(site) = &ctx.shared.site {
+        site.attach(&ctx);
+    }
     let (alive, tasks_ended) = channel::bounded(1);
     for bound in std::iter::once(first).chain(others) {
         bound.set_nonblocking(true)?;

@@ -5,6 +5,7 @@
 
 #[cfg(feature = "server")]
 pub(crate) mod channel;
+mod lazy_sleep;
 mod pool;
 
 use std::pin::{Pin, pin};
@@ -13,6 +14,7 @@ pub(crate) use async_std::task::sleep;
 use async_std::task::{self, JoinHandle};
 use futures::FutureExt;
 use futures::future::BoxFuture;
+pub(crate) use lazy_sleep::sleep_lazily;
 #[cfg(any(feature = "server", test))]
 pub(crate) use pool::BlockingTask;
 pub(crate) use pool::Pool;

@@ -14,6 +14,7 @@ pub(crate) mod expiry;
 pub(crate) mod frame_reader;
 #[cfg(feature = "server")]
 pub(crate) mod inspection;
+pub(crate) mod local;
 pub(crate) mod local_auth;
 #[cfg(not(feature = "tls"))]
 mod no_encryption;

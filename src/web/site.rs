@@ -17,6 +17,7 @@ use crate::net::auth::login;
 use crate::net::http::messages::{Admitted, Request, Response};
 use crate::net::http::unsent;
 use crate::net::permits::Places;
+use crate::net::session::local::ThisNode;
 use crate::net::shared::{Ctx, Site};
 use crate::net::stalls::StallEpoch;
 use crate::transport::tls::Connector;
@@ -66,6 +67,7 @@ impl SiteConfig {
 pub struct Pages {
     site: Arc<Inner>,
     backlog: Arc<BacklogHistory>,
+    node: Arc<ThisNode>,
 }
 
 impl Pages {
@@ -75,10 +77,12 @@ impl Pages {
         let SiteConfig { peers, names, tls } = config;
         let addresses = peers.iter().map(String::as_str);
         let hosts = Hosts::new(addresses, names.iter().map(String::as_str));
+        let node = Arc::<ThisNode>::default();
         let client = Client::builder()
             .seeds(peers)
             .name(concat!("raftq http/", env!("CARGO_PKG_VERSION")))
             .tls_connector(tls)
+            .local_node(Arc::<ThisNode>::clone(&node))
             .build()
             .map_err(|error| error.to_string())?;
         let site = Arc::new(Inner {
@@ -89,7 +93,7 @@ impl Pages {
             backups: Places::new(BACKUPS_MAX),
             hosts,
         });
-        Ok(Self { site, backlog: Arc::default() })
+        Ok(Self { site, backlog: Arc::default(), node })
     }
 
     /// Returns the node's client of its own cluster.
@@ -104,6 +108,10 @@ impl Pages {
 }
 
 impl Site for Pages {
+    fn attach(&self, ctx: &Arc<Ctx>) {
+        self.node.attach(ctx);
+    }
+
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response> {
         let is_api = request.uri().path().starts_with(API);
         let (pages, is_read, budget) =
@@ -143,7 +151,7 @@ fn add_security_headers(answer: &mut Response) {
 }
 
 async fn serve_request(ctx: Arc<Ctx>, pages: Pages, request: Request, is_api: bool) -> Response {
-    let Pages { site, backlog } = pages;
+    let Pages { site, backlog, .. } = pages;
     let epoch = request.extensions().get().copied().unwrap_or_else(StallEpoch::current);
     if let Err(refusal) = epoch.ensure_no_stall_since() {
         return response::with_connection_close(response::refused(&refusal));

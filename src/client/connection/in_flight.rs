@@ -10,7 +10,6 @@ use std::net::Shutdown;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::task::{Context, Poll, Waker};
-use std::time::Duration;
 
 use async_std::channel::{Receiver, Sender, bounded};
 use futures::channel::oneshot;
@@ -19,7 +18,7 @@ use futures::task::{AtomicWaker, noop_waker_ref};
 use crate::client::call::known_nodes::Addr;
 use crate::client::clock;
 use crate::client::connection::merging::{self, MERGED_IN_FLIGHT_MAX};
-use crate::client::connection::pacing::{Permit, ProposalLimiter};
+use crate::client::connection::pacing::{self, PROPOSALS_IN_FLIGHT, Permit, ProposalLimiter};
 use crate::client::connection::write_buffer::WriteBuffer;
 use crate::client::connection::{RequestOutcome, Route};
 use crate::client::moment::Moment;
@@ -37,18 +36,18 @@ const BYTES_PER_STEP: u64 = 512 << 10;
 /// The correlation id reserved for pings. At most one ping is in flight.
 const PING_CORR: u32 = u32::MAX;
 
-/// A leader rejects new proposals when this many proposals are pending (`wire-spec.md`).
-const PROPOSALS_IN_FLIGHT: usize = 256;
-
-/// Maximum time that a proposal waits for earlier proposals on the same connection.
-const PACING_MAX: Duration = Duration::from_millis(500);
-
 /// A request whose connection broke before the response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ConnectionLost {
     /// At least part of the request was written, so it may have taken effect.
     pub(crate) was_sent: bool,
     pub(crate) why: Arc<str>,
+}
+
+impl ConnectionLost {
+    pub(super) fn invalid_response(addr: &str, why: impl Display) -> Self {
+        Self { was_sent: true, why: format!("invalid response from {addr}: {why}").into() }
+    }
 }
 
 /// The outcome of a queued request.
@@ -229,8 +228,7 @@ impl Shared {
         if let Some(permit) = self.proposals.try_acquire() {
             return permit;
         }
-        let now = clock::now();
-        let until = now.after(PACING_MAX.min(until.since(now) / 4));
+        let until = pacing::wait_deadline(clock::now(), until);
         // Join the queue first, so that a concurrent `expire` cannot discard the scheduled check.
         let permit = self.proposals.acquire(until);
         if self.lock_state().schedule_timeout_check(until) {
@@ -397,10 +395,7 @@ impl Shared {
     }
 
     fn invalid_response_error(&self, why: impl Display) -> ConnectionLost {
-        ConnectionLost {
-            was_sent: true,
-            why: format!("invalid response from {}: {why}", self.addr).into(),
-        }
+        ConnectionLost::invalid_response(&self.addr, why)
     }
 
     pub(crate) fn next_timeout_check_at(&self) -> Option<Moment> {

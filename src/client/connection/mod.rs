@@ -6,6 +6,7 @@
 
 pub(super) mod dial_errors;
 pub(super) mod in_flight;
+mod local;
 mod merging;
 mod pacing;
 pub(super) mod pool;
@@ -31,6 +32,7 @@ use crate::client::call::known_nodes::{Addr, Cluster};
 use crate::client::clock;
 use crate::client::connection::dial_errors::{DialError, DialErrorKind};
 use crate::client::connection::in_flight::{ConnectionLost, Outcome, Shared};
+use crate::client::connection::local::LocalConnection;
 use crate::client::credentials::Credential;
 use crate::client::moment::Moment;
 use crate::jobs::access::Secret;
@@ -40,6 +42,7 @@ use crate::tasks;
 use crate::transport::connect::reach;
 use crate::transport::dns::Names;
 use crate::transport::frame_reader::poll_frame;
+use crate::transport::local::LocalNode;
 use crate::transport::local_auth::{self, Proof};
 use crate::transport::plaintext::is_here;
 use crate::transport::stream::{self, Stream};
@@ -50,7 +53,7 @@ use crate::wire::frame::{
     BODY_BYTES_MAX, Frame, FrameCodec, FrameError, HELLO_BYTES_MAX, PREAMBLE,
 };
 use crate::wire::hello::{Greeting, Reject};
-use crate::wire::hello::{Hello, Nodes};
+use crate::wire::hello::{Hello, Nodes, Welcome};
 use crate::wire::kind;
 use crate::wire::message::{Code, Refusal, Reply, Request};
 
@@ -85,6 +88,7 @@ pub(crate) struct Settings {
     pub(crate) agent: String,
     pub(crate) token: Credential<Secret>,
     pub(crate) tls: Credential<Connector>,
+    pub(crate) local: Option<Arc<dyn LocalNode>>,
     pub(crate) connect_timeout: Duration,
 }
 
@@ -114,8 +118,12 @@ pub(crate) enum Route {
 
 /// An established connection. Dropping the last clone closes it.
 #[derive(Clone, Debug)]
-pub(crate) struct Connection {
-    handle: Arc<Handle>,
+pub(crate) struct Connection(Link);
+
+#[derive(Clone, Debug)]
+enum Link {
+    Socket(Arc<Handle>),
+    Local(Arc<LocalConnection>),
 }
 
 #[derive(Debug)]
@@ -142,7 +150,14 @@ impl Connection {
         addr: &Addr,
         settings: &Settings,
     ) -> Result<Self, DialError> {
-        let Settings { names, agent, token, tls, connect_timeout } = settings;
+        let Settings { names, agent, token, tls, local, connect_timeout } = settings;
+        if let Some(handshake) = local.as_ref().and_then(|node| node.connect(addr)) {
+            let (welcome, session) =
+                handshake.await.map_err(|refusal| rejection_error(addr, refusal, None))?;
+            record_welcome(&cluster, addr, &welcome)?;
+            let connection = LocalConnection::new(addr.clone(), &welcome, session);
+            return Ok(Self(Link::Local(Arc::new(connection))));
+        }
         let (token, tls) = (token.reload_and_get(), tls.reload_and_get());
         let (tls, patience) = (tls.as_ref(), *connect_timeout);
         let id = cluster.lock().unwrap_or_else(PoisonError::into_inner).id();
@@ -176,16 +191,7 @@ impl Connection {
         let welcome = match greeting {
             Greeting::Welcome(welcome) => welcome,
             Greeting::Reject(Reject { code, message, .. }) => {
-                let why = format!("connection rejected: {code}: {message}");
-                let refusal = Box::new(Refusal::new(code, message));
-                let kind = if code == Code::Unauthenticated {
-                    DialErrorKind::Unauthenticated { refusal, token }
-                } else if refusal.is_retryable() {
-                    DialErrorKind::Busy
-                } else {
-                    DialErrorKind::Incompatible
-                };
-                return Err(DialError::new(addr, kind, why));
+                return Err(rejection_error(addr, Refusal::new(code, message), token));
             }
         };
         // The cluster's level says nothing about the node: it is low until the leader raises it.
@@ -197,65 +203,121 @@ impl Connection {
             );
             return Err(DialError::new(addr, DialErrorKind::TooOld, why));
         }
-        // The node may belong to another cluster, because an early `HELLO` has no cluster id.
-        if !cluster.lock().unwrap_or_else(PoisonError::into_inner).welcomed(addr, &welcome) {
-            let why = "the node belongs to another cluster";
-            return Err(DialError::new(addr, DialErrorKind::Incompatible, why));
-        }
+        record_welcome(&cluster, addr, &welcome)?;
         let frame_bytes_max =
             usize::try_from(welcome.frame_bytes_max).unwrap_or(usize::MAX).min(BODY_BYTES_MAX);
         frames.codec.set_body_bytes_max(frame_bytes_max);
         let socket = frames.stream.clone();
         let shared = Arc::new(Shared::new(addr.clone(), welcome, socket, frame_bytes_max));
         tasks::spawn(drive_connection(Arc::clone(&shared), cluster, frames));
-        Ok(Self { handle: Arc::new(Handle { shared, token, round_trip }) })
+        Ok(Self(Link::Socket(Arc::new(Handle { shared, token, round_trip }))))
     }
 
     pub(crate) fn addr(&self) -> &Addr {
-        &self.handle.shared.addr
+        match &self.0 {
+            Link::Socket(handle) => &handle.shared.addr,
+            Link::Local(local) => &local.addr,
+        }
     }
 
     /// Returns the node that accepted the connection.
     pub(crate) fn node(&self) -> NodeId {
-        self.handle.shared.welcome.node
+        match &self.0 {
+            Link::Socket(handle) => handle.shared.welcome.node,
+            Link::Local(local) => local.node,
+        }
+    }
+
+    fn socket(&self) -> Option<&Handle> {
+        match &self.0 {
+            Link::Socket(handle) => Some(handle),
+            Link::Local(_) => None,
+        }
     }
 
     pub(crate) fn token(&self) -> Option<&Secret> {
-        self.handle.token.as_ref()
+        self.socket()?.token.as_ref()
     }
 
     pub(crate) fn is_broken(&self) -> bool {
-        self.handle.shared.is_broken()
+        match &self.0 {
+            Link::Socket(handle) => handle.shared.is_broken(),
+            Link::Local(local) => local.is_broken(),
+        }
     }
 
+    /// Returns whether no request waits for a socket.
     pub(crate) fn is_idle(&self) -> bool {
-        self.handle.shared.is_idle()
+        self.socket().is_none_or(|handle| handle.shared.is_idle())
     }
 
     /// Pings the node, and returns whether there is no response one round trip after `until`.
     pub(crate) async fn ping_times_out(&self, until: Moment) -> bool {
-        let (ping, until) = (Arc::new(Request::Ping), until.after(self.handle.round_trip));
+        let Some(handle) = self.socket() else { return false };
+        let (ping, until) = (Arc::new(Request::Ping), until.after(handle.round_trip));
         !matches!(
-            self.request(&ping, Route::Direct, until, until).await,
+            handle.request(&ping, Route::Direct, until, until).await,
             RequestOutcome::Response(_)
         )
     }
 
-    /// Closes the connection and fails all waiting requests.
+    /// Closes the socket and fails the requests that wait for it.
     pub(crate) fn close(&self) {
-        self.handle.shared.close_with_error("closed by the client");
+        if let Some(handle) = self.socket() {
+            handle.shared.close_with_error("closed by the client");
+        }
     }
 
     /// Acquires a permit, sends a request, and waits for the response until `until`. While a large
     /// frame is in transit, the wait may last until `deadline`. Safe to cancel.
-    pub(crate) async fn request(
+    pub(crate) fn request(
+        &self,
+        request: &Arc<Request>,
+        route: Route,
+        until: Moment,
+        deadline: Moment,
+    ) -> impl Future<Output = RequestOutcome> {
+        match &self.0 {
+            Link::Socket(handle) => handle.request(request, route, until, deadline).left_future(),
+            // Boxed, because every call copies its future and only a node's calls get here.
+            Link::Local(local) => Box::pin(local.request(request, until)).right_future(),
+        }
+    }
+}
+
+fn rejection_error(addr: &Addr, refusal: Refusal, token: Option<Secret>) -> DialError {
+    let why = format!("connection rejected: {}: {}", refusal.code, refusal.message);
+    let kind = if refusal.code == Code::Unauthenticated {
+        DialErrorKind::Unauthenticated { refusal: Box::new(refusal), token }
+    } else if refusal.is_retryable() {
+        DialErrorKind::Busy
+    } else {
+        DialErrorKind::Incompatible
+    };
+    DialError::new(addr, kind, why)
+}
+
+/// Fails if the node belongs to another cluster. An early `HELLO` has no cluster id.
+fn record_welcome(
+    cluster: &Mutex<Cluster>,
+    addr: &Addr,
+    welcome: &Welcome,
+) -> Result<(), DialError> {
+    if cluster.lock().unwrap_or_else(PoisonError::into_inner).welcomed(addr, welcome) {
+        return Ok(());
+    }
+    Err(DialError::new(addr, DialErrorKind::Incompatible, "the node belongs to another cluster"))
+}
+
+impl Handle {
+    async fn request(
         &self,
         request: &Arc<Request>,
         route: Route,
         until: Moment,
         deadline: Moment,
     ) -> RequestOutcome {
-        let shared = &self.handle.shared;
+        let shared = &self.shared;
         let (known, needed) = (shared.welcome.level_max, request.level());
         if needed > known {
             let remedy = match request.answered_by() {

@@ -1,14 +1,26 @@
 //! Limits a connection's proposals in flight, and admits waiting proposals in order of arrival.
 //!
 //! A released permit passes directly to the oldest waiter, so a new proposal cannot overtake it.
-//! Waiters have no timers: the connection's task calls [`ProposalLimiter::admit_overdue_waiters`].
+//! Waiters have no timers: the connection calls [`ProposalLimiter::admit_overdue_waiters`].
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use futures::channel::oneshot;
 
 use crate::client::moment::Moment;
+
+/// A leader rejects new proposals when this many proposals are pending (`wire-spec.md`).
+pub(super) const PROPOSALS_IN_FLIGHT: usize = 256;
+
+/// Maximum time that a proposal waits for earlier proposals on the same connection.
+const PACING_MAX: Duration = Duration::from_millis(500);
+
+/// Returns how long a proposal may wait for a permit, if its response is due at `until`.
+pub(super) fn wait_deadline(now: Moment, until: Moment) -> Moment {
+    now.after(PACING_MAX.min(until.since(now) / 4))
+}
 
 /// A first-in, first-out semaphore that also admits a waiter when its deadline passes.
 #[derive(Debug)]

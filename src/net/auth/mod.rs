@@ -232,6 +232,11 @@ impl Auth {
         &self.pending
     }
 
+    /// Returns the user that runs this node.
+    pub(super) fn own_user(&self) -> Caller {
+        Caller::User { uid: self.owner, name: self.owner_name.clone() }
+    }
+
     /// Identifies the caller of an accepted connection, after its first byte has arrived.
     pub(super) fn identify_stream_caller(&self, stream: &Stream) -> Caller {
         let caller = Caller::identify(stream, self.trust.socket_owner && !self.requires_token);

@@ -14,6 +14,7 @@ use futures::{AsyncRead, AsyncWrite};
 use hyper::rt::{Read, ReadBufCursor, Sleep, Timer, Write};
 
 use crate::net::stalls::{InputEpochTracker, StallEpoch};
+use crate::tasks;
 use crate::transport::stream::Stream;
 
 /// Maximum bytes per read.
@@ -196,10 +197,12 @@ impl Sleep for SharedSleep {}
 
 impl Timer for Clock {
     fn sleep(&self, time: Duration) -> Pin<Box<dyn Sleep>> {
-        Box::pin(SharedSleep(Mutex::new(Box::pin(task::sleep(time)))))
+        self.sleep_until(self.now() + time)
     }
 
     fn sleep_until(&self, deadline: Instant) -> Pin<Box<dyn Sleep>> {
-        self.sleep(deadline.saturating_duration_since(self.now()))
+        // hyper starts a timeout for the head of every request.
+        let sleep = tasks::sleep_lazily(move || deadline.saturating_duration_since(Self.now()));
+        Box::pin(SharedSleep(Mutex::new(Box::pin(sleep))))
     }
 }

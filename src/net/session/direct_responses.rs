@@ -67,7 +67,7 @@ impl DerefMut for Held<'_> {
 }
 
 impl Direct {
-    /// `socket` is `None` for a TLS connection, which has no fast path.
+    /// `socket` is `None` for a TLS or local connection, which has no fast path.
     #[must_use]
     pub fn new(socket: Option<TcpStream>, pass: Arc<Pass>, metrics: Arc<Metrics>) -> Self {
         let state = State { socket, ..State::default() };

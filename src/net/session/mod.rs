@@ -7,6 +7,7 @@ pub mod direct_responses;
 pub(super) mod forward;
 pub mod in_flight;
 pub(crate) mod job;
+pub(crate) mod local;
 mod membership_updates;
 mod worker_requests;
 
@@ -109,19 +110,8 @@ pub(super) async fn serve_connection(
         direct.close();
     }
     let short: Arc<dyn FastPath> = Arc::<Direct>::clone(&direct);
-    let back = Arc::new(Back { session: sender, direct: Some(short) });
-    let session = Session {
-        forwarder: forward::Forwarder::default(),
-        pass,
-        direct: Arc::clone(&direct),
-        submits: Submits::default(),
-        queued_reads: VecDeque::new(),
-        running_reads: BTreeMap::new(),
-        out: Vec::new(),
-        out_reservations: Vec::new(),
-        back,
-        ctx: Arc::clone(&ctx),
-    };
+    let back = Back { session: sender, direct: Some(short) };
+    let session = Session::new(&ctx, pass, Arc::clone(&direct), back);
     let reader = Reader {
         frames,
         arrivals,
@@ -308,6 +298,21 @@ struct Session {
 }
 
 impl Session {
+    fn new(ctx: &Arc<Ctx>, pass: Arc<Pass>, direct: Arc<Direct>, back: Back) -> Self {
+        Self {
+            ctx: Arc::clone(ctx),
+            pass,
+            forwarder: forward::Forwarder::default(),
+            direct,
+            submits: Submits::default(),
+            queued_reads: VecDeque::new(),
+            running_reads: BTreeMap::new(),
+            out: Vec::new(),
+            out_reservations: Vec::new(),
+            back: Arc::new(back),
+        }
+    }
+
     /// Runs the session. Returns the reason if this side had to close the connection.
     async fn run(mut self, mut reader: Reader) -> Option<String> {
         let write_patience = self.ctx.config.patience.write;

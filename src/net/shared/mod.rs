@@ -55,6 +55,9 @@ pub struct Info {
 
 /// Serves every HTTP path except the monitoring endpoints.
 pub trait Site: Debug + Send + Sync + 'static {
+    /// Called once, before the node accepts its first connection.
+    fn attach(&self, _ctx: &Arc<Ctx>) {}
+
     /// Responds to a request. The site is responsible for authorization.
     fn answer(&self, ctx: Arc<Ctx>, request: Request) -> BoxFuture<'static, Response>;
 }

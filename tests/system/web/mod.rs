@@ -9,6 +9,7 @@ mod full_cluster;
 pub(crate) mod heartbeats;
 mod input;
 mod many_jobs;
+mod own_port;
 mod owners;
 mod pages;
 mod request_keys;
