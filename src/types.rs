@@ -96,6 +96,9 @@ impl Level {
     /// missed slot, and a cron job's TTL counts from its slot.
     pub const DECLARATIONS: Self = Self::SAFE_DEFAULTS;
 
+    /// The same as `SAFE_DEFAULTS`. A worker may hold jobs ahead of its slots.
+    pub const AHEAD: Self = Self::SAFE_DEFAULTS;
+
     /// The same as `SAFE_DEFAULTS`. Lists select the states that divide `pending`.
     pub const LISTED_STATES: Self = Self::SAFE_DEFAULTS;
 
@@ -145,6 +148,9 @@ pub const TICK_MS: u64 = 10;
 
 /// Maximum number of assignments per `AssignJob` entry, so that fences stay unique.
 pub const ASSIGNMENTS_PER_ENTRY_MAX: u64 = 4096;
+
+/// Maximum number of jobs that a worker holds beyond its slots.
+pub const AHEAD_MAX: u32 = 128;
 
 impl Index {
     /// Returns the position after this one.

@@ -215,7 +215,7 @@ pub fn run(args: &SimArgs, json: bool, out: &mut Out) -> Outcome {
     Ok(Exit::Ok)
 }
 
-fn named_counters(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 33] {
+fn named_counters(report: &Report, leases: LeaseCounts) -> [(&'static str, u64); 34] {
     [
         ("simulated_ms", report.simulated_ms),
         ("events", report.events),
@@ -246,6 +246,7 @@ fn named_counters(report: &Report, leases: LeaseCounts) -> [(&'static str, u64);
         ("leases_forgotten", leases.forgotten),
         ("at_most_once_starts", leases.started_at_most_once),
         ("sized_starts", leases.sized_starts),
+        ("starts_ahead", leases.starts_ahead),
         ("checkpoints_saved", leases.checkpoints_saved),
         ("attempts_resumed", leases.resumed),
         ("bulk_comparisons", leases.bulk_comparisons),

@@ -198,6 +198,8 @@ commands! {
         RedoJobs(ids: Vec<JobId>, name: String, mode: RedoMode) = 60,
         /// Records that an application's declarations were applied.
         RecordDeclarations(queue: QueueName, fingerprints: Vec<u64>) = 62,
+        /// Like `AssignJob`, but a worker without a free slot can receive a plain payload job.
+        AssignAhead(pairs: Vec<Pair>) = 63 as List,
     }
 }
 
@@ -238,6 +240,7 @@ impl Command {
             Self::SubmitJob(_)
             | Self::SubmitAtomic(..)
             | Self::AssignJob(_)
+            | Self::AssignAhead(_)
             | Self::UpdateJobStatus(_)
             | Self::BatchUpdateJobStatus(_)
             | Self::ReleaseJob(_)
@@ -273,6 +276,7 @@ impl Command {
             Self::WriteFailure(_) | Self::RedoJobs(..) => Level::SAVED_FAILURES,
             Self::Call(..) => Level::CALLS,
             Self::RecordDeclarations(..) => Level::DECLARATIONS,
+            Self::AssignAhead(_) => Level::AHEAD,
             Self::By(_, command) => command.level(),
             _ => Level::FLOOR,
         }
@@ -363,9 +367,8 @@ impl Command {
             }
             Self::RunStaged(run) => format!("{} jobs", run.count),
             Self::ChangeLimits(_) => "cluster limits".into(),
-            Self::AssignJob(pairs) => {
-                describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
-            }
+            Self::AssignJob(pairs) => describe_assignments(pairs),
+            Self::AssignAhead(pairs) => describe_assignments(pairs) + ", ahead",
             Self::RegisterWorker(it, _) => format!("{} with {} slots", it.worker, it.slots),
             Self::GrowLeases(leases) => {
                 describe_list(leases, |(job, _, ms)| format!("{job} to {}", format_ms(*ms)))
@@ -411,11 +414,16 @@ impl Command {
                 [only] if !only.is_status_only() => "UpdateJobStatus",
                 _ => self.name(),
             },
+            Self::AssignAhead(_) => "AssignJob",
             Self::Wait(_, None) => "WaitForSignal",
             Self::Wait(_, Some(_)) => "WaitForChild",
             _ => self.name(),
         }
     }
+}
+
+fn describe_assignments(pairs: &[Pair]) -> String {
+    describe_list(pairs, |pair| format!("{} to {}", pair.job, pair.worker))
 }
 
 /// Describes the first item, and counts the others.

@@ -9,7 +9,7 @@ use crate::jobs::intake::PERCENT_MAX;
 use crate::jobs::job::StatusUpdate;
 use crate::jobs::job::owners::AccountFault;
 use crate::jobs::resources::Usage;
-use crate::types::{Fence, JobId};
+use crate::types::{AHEAD_MAX, Fence, JobId};
 
 /// The longest delay that an attempt may request: 30 days.
 pub const RETRY_AFTER_MS_MAX: u64 = 30 * 24 * 3_600_000;
@@ -188,6 +188,9 @@ pub struct AttemptReport {
     /// The handler of a child has completed without learning of a cancel.
     #[serde(default)]
     pub(crate) is_undisturbed: bool,
+    /// The worker asks to hold this many jobs beyond its slots. The log does not store this.
+    #[serde(skip)]
+    pub ahead: u32,
 }
 
 impl Serialize for AttemptReport {
@@ -218,7 +221,8 @@ impl Serialize for AttemptReport {
 impl AttemptReport {
     #[must_use]
     pub fn new(update: StatusUpdate, next: NextStep) -> Self {
-        Self { update, next, usage: Usage::default(), progress: None, is_undisturbed: false }
+        let usage = Usage::default();
+        Self { update, next, usage, progress: None, is_undisturbed: false, ahead: 0 }
     }
 
     /// Returns whether the report says no more than its [`StatusUpdate`].
@@ -227,6 +231,7 @@ impl AttemptReport {
             && self.usage.is_empty()
             && self.progress.is_none()
             && !self.is_undisturbed
+            && self.ahead == 0
     }
 
     pub(crate) fn progress_note_bytes(&self) -> usize {
@@ -238,6 +243,9 @@ impl AttemptReport {
     pub fn fault(&self) -> Option<String> {
         if let Some(it) = self.progress.as_ref().filter(|it| it.percent > PERCENT_MAX) {
             return Some(format!("percent must be 0 to {PERCENT_MAX}, not {}", it.percent));
+        }
+        if self.ahead > AHEAD_MAX {
+            return Some(format!("`ahead` must be 0 to {AHEAD_MAX}, not {}", self.ahead));
         }
         (self.update.verdict.completed && self.next != NextStep::Usual).then(|| {
             format!(

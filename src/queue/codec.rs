@@ -75,7 +75,7 @@ fn estimate_body_bytes(command: &Command) -> usize {
             reports.iter().map(|it| it.update.verdict.output.len() + 48).sum()
         }
         Command::UpdateJobStatus(update) => update.verdict.output.len(),
-        Command::AssignJob(pairs) => pairs.len() * 40,
+        Command::AssignJob(pairs) | Command::AssignAhead(pairs) => pairs.len() * 40,
         Command::AddCron(add) => add.cron.body.len(),
         Command::By(_, command) => estimate_body_bytes(command),
         _ => 0,

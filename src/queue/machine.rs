@@ -13,6 +13,7 @@ use crate::jobs::command::{Command, Event, Limits, Outcome, Stamped};
 use crate::jobs::job::{JobView, NewJob, Status};
 use crate::jobs::lease::Lease;
 use crate::jobs::next_step::NextStep;
+use crate::queue::ahead::Room;
 use crate::queue::apply::cron_outcomes::EndedCronJob;
 use crate::queue::apply::draining_workers::DrainingWorkers;
 use crate::queue::apply::entry_jobs::EntryJobs;
@@ -45,7 +46,7 @@ use crate::queue::query::why_disk::OutputRoom;
 use crate::queue::queues::{Queue, Rules};
 use crate::queue::tokens::Keys;
 use crate::seeded_bugs::{Bug, is_planted};
-use crate::types::{Index, JobId, Level, Millis, QueueName, WorkerId};
+use crate::types::{AHEAD_MAX, Index, JobId, Level, Millis, QueueName, WorkerId};
 
 /// The replicated job queue. The state depends only on the applied entries, so all replicas have
 /// the same state at the same index. [`Machine::digest`] verifies this.
@@ -312,7 +313,12 @@ impl Machine {
                 Outcome::SubmittedAtomic(self.submit_atomic(&EntryJobs::new(jobs), events))
             }
             Command::SubmitAtomic(jobs, Some(env)) => self.submit_elements(jobs, env, events),
-            Command::AssignJob(pairs) => Outcome::Assigned(self.assign_jobs(pairs, events)),
+            Command::AssignJob(pairs) => {
+                Outcome::Assigned(self.assign_jobs(pairs, Room::FreeSlot, events))
+            }
+            Command::AssignAhead(pairs) => {
+                Outcome::Assigned(self.assign_jobs(pairs, Room::Ahead, events))
+            }
             Command::RegisterWorker(registration, None) => {
                 Outcome::Registered(self.register_worker(registration, None, events))
             }
@@ -520,7 +526,10 @@ impl Machine {
         let retained = self.indexes.retained_results().retained_job_count();
         let ended = self.indexes.finished().len() + self.indexes.dead().len() + retained;
         assert_eq!(totals.finished(), ended as u64, "every finished job is indexed");
-        let places = self.registry.slots_live() + self.leases.detached_count() as u64;
+        let ahead = if self.level >= Level::AHEAD { u64::from(AHEAD_MAX) } else { 0 };
+        let places = self.registry.slots_live()
+            + self.registry.live() * ahead
+            + self.leases.detached_count() as u64;
         assert!(totals.running <= places, "running jobs exceed the live slots");
         assert!(self.digests.len() <= DIGESTS_KEPT);
     }

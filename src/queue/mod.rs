@@ -57,6 +57,7 @@
 //! compare their states. The large collections are copy-on-write, so a snapshot or a long read
 //! works on a cheap clone in another thread.
 
+mod ahead;
 pub mod apply;
 pub(crate) mod calendar;
 pub(crate) mod calls;

@@ -243,6 +243,7 @@ impl<W> Replica<W> {
         if self.raft.configuration().level < Level::CALLS {
             reports.iter_mut().for_each(|report| report.is_undisturbed = false);
         }
+        self.take_ahead_requests(&mut reports);
         if reports.iter().all(|report| report.next == NextStep::Usual) {
             return self.buffer_reports(reports, waiter, arrived);
         }

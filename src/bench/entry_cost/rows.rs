@@ -2,20 +2,20 @@
 
 use crate::jobs::bulk::{Action, OperationId, Stage, UpdateTarget};
 use crate::jobs::checkpoints::{CheckpointWrite, Operation};
-use crate::jobs::command::{Command, Outcome, Release, StatusUpdate};
+use crate::jobs::command::{Command, Outcome, Registration, Release, StatusUpdate};
 use crate::jobs::cron::{CRONS_MAX, Missed, MissedChoice, NewCron, Placing};
 use crate::jobs::declarations::{Declarations, DeclareMode, DeclaredCron};
 use crate::jobs::dependencies::AFTER_MAX;
 use crate::jobs::groups::GroupRuleChange;
 use crate::jobs::intake::{Intake, ProgressReport};
 use crate::jobs::job::correction::Correction;
-use crate::jobs::job::{Body, NewJob, Verdict, WORKER_SLOTS_MAX};
+use crate::jobs::job::{Body, NewJob, Serves, Verdict, WORKER_SLOTS_MAX};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::jobs::options::Options;
 use crate::jobs::output_layout::Layout;
 use crate::jobs::queue_rules::QueueChange;
 use crate::phrases::TOO_MANY_BATCHES;
-use crate::types::{CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
+use crate::types::{AHEAD_MAX, CronName, Incarnation, JobId, Level, QueueName, UniqueKey};
 use crate::wire::message::{ATOMIC_JOBS_MAX, BATCH_JOBS_MAX, Reply, Request, WAIT_JOBS_MAX};
 
 use super::node::{
@@ -28,7 +28,7 @@ use super::{calls, sharing};
 /// limit is 125% of the measured count, rounded up. The minimum limit is 50.
 pub(crate) type Row = (&'static str, &'static str, fn(u64) -> Cost, u64);
 
-pub(crate) const ROWS: [Row; 53] = [
+pub(crate) const ROWS: [Row; 54] = [
     (
         "SubmitJob",
         "batch members with a waiting prerequisite, mixed with dependents of their callback",
@@ -157,6 +157,7 @@ pub(crate) const ROWS: [Row; 53] = [
     ("UpdateJobs", "remove and add the limit of an array", sharing::change_array_limit_cost, 9_300),
     ("AssignJob", "fill a large worker; 3 owners", sharing::assign_cost::<3>, 9_000),
     ("AssignJob", "fill a large worker; 500 owners", sharing::assign_cost::<500>, 20_000),
+    ("AssignJob", "the maximum number of jobs ahead", assign_ahead_cost, 1_700),
 ];
 
 /// Number of dependents of the batch whose callback is job 1. Job 3 depends on job 2, which is
@@ -687,6 +688,24 @@ fn record_declarations_cost(jobs: u64) -> Cost {
     Node::new(fixture).measure_worst_turn(|node| {
         let reply = node.request(request.clone());
         assert!(matches!(reply, Reply::QueueChanged(_)), "{reply:?}");
+    })
+}
+
+fn assign_ahead_cost(jobs: u64) -> Cost {
+    let mut fixture = Fixture::with_jobs((0..jobs).map(|number| payload_job(number, 1)));
+    fixture.0.apply_level(fixture.0.applied_index().next(), Level::AHEAD);
+    let serves = Serves::Payloads(vec![payload_job(0, 1).queue]);
+    let registration = Registration { serves, ..worker_registration(0, 1, 1) };
+    fixture.apply(Command::RegisterWorker(registration, None));
+    let mut node = Node::new(fixture);
+    node.send_heartbeat(0);
+    node.advance_ticks(5);
+    let fence = node.machine().job(job_id(0)).unwrap().fence().unwrap();
+    let update = StatusUpdate { job: job_id(0), fence, verdict: Verdict::failed("no".into()) };
+    let report = AttemptReport { ahead: AHEAD_MAX, ..update.into() };
+    node.measure_worst_turn(|node| {
+        node.request(Request::BatchUpdateJobStatus(vec![report.clone()]));
+        assert_eq!(node.machine().counts().running, u64::from(AHEAD_MAX) + 1);
     })
 }
 

@@ -83,6 +83,9 @@ impl WorkerProtocol {
         if self.stopping.get(&fence).is_some_and(is_void) {
             return self.report_and_remove_stopped(fence, Some(verdict));
         }
+        if let Some(running) = self.running.get(&fence) {
+            self.pace.on_finished(running.started_at, now);
+        }
         let mut progress = None;
         if self.running.get(&fence).is_some_and(|it| it.attempt.accepts_progress_in_report) {
             progress = self.progress.take_unconfirmed_update(fence).map(Box::new);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use crate::client::error::Error;
 use crate::client::moment::Moment;
+use crate::client::worker_protocol::ahead::HOLD;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::{
     AttemptState, CALL_TIMEOUT, CallTag, DriverAction, JobSource, RunnerKind, RunningAttempt,
@@ -11,6 +12,7 @@ use crate::client::worker_protocol::{
 };
 use crate::jobs::job::attempt::Attempt;
 use crate::jobs::resources::Resources;
+use crate::types::AHEAD_MAX;
 use crate::wire::message::{RESERVE_JOBS_MAX, Reply, Request};
 
 /// How long one long poll waits for jobs.
@@ -30,9 +32,10 @@ impl WorkerProtocol {
     /// Keeps a long poll open while the worker has room for more jobs. Applies only to
     /// `JobSource::LongPoll`.
     pub(super) fn long_poll_if_has_room(&mut self, now: Moment) {
-        let has_room = self.session.waiting.len() < self.total_slots();
+        let has_room = || self.jobs_waiting_with_slots() < self.total_slots();
         if self.profile.source != JobSource::LongPoll
-            || !has_room
+            || self.session.reserve_backoff.in_flight
+            || !has_room()
             || !self.session.reserve_backoff.try_start_call(now)
         {
             return;
@@ -41,7 +44,8 @@ impl WorkerProtocol {
             worker: self.profile.worker.clone(),
             incarnation: self.incarnation,
             after: self.session.received,
-            max: self.profile.slots.min(u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX)),
+            max: (self.profile.slots + AHEAD_MAX)
+                .min(u32::try_from(RESERVE_JOBS_MAX).unwrap_or(u32::MAX)),
             wait_ms: RESERVE_MS,
         };
         let timeout = Duration::from_millis(RESERVE_MS).saturating_add(CALL_TIMEOUT);
@@ -59,9 +63,12 @@ impl WorkerProtocol {
         let pause = if assignments.is_empty() { RESERVE_PAUSE } else { Duration::ZERO };
         self.session.reserve_backoff = Backoff::ready_at(now.after(pause));
         assignments.into_iter().for_each(|assignment| self.accept_new_assignment(assignment));
+        for waiting in self.session.waiting.iter_mut().filter(|it| it.is_ahead()) {
+            waiting.returns_at.get_or_insert(now.after(HOLD));
+        }
         // Waiting jobs outnumber the free slots only if the leader has withdrawn a job. The
         // heartbeat response identifies the withdrawn job.
-        if self.free_slots() < self.session.waiting.len() {
+        if self.free_slots() < self.jobs_waiting_with_slots() {
             self.schedule_heartbeat_no_later(now);
         }
     }
@@ -113,6 +120,9 @@ impl WorkerProtocol {
         }
         let mut index = 0;
         while let Some(waiting) = self.session.waiting.get(index) {
+            if waiting.is_ahead() && self.free_slots() == 0 {
+                break;
+            }
             let obstacle = self.reason_to_delay_start(&waiting.assignment);
             let is_due = match self.session.waiting.get_mut(index).filter(|_| obstacle.is_some()) {
                 Some(waiting) => *waiting.returns_at.get_or_insert(now.after(OVERLAP_WAIT)) <= now,
@@ -157,6 +167,7 @@ impl WorkerProtocol {
         let timeout = timeout.map(Duration::from_millis);
         let running = RunningAttempt {
             attempt: AttemptState::new(&assignment, self.incarnation),
+            started_at: now,
             timeout: timeout.map(|timeout| (now.after(timeout), timeout)),
             extension: Duration::ZERO,
         };

@@ -6,6 +6,7 @@
 //! the orders from `WorkerProtocol::poll_actions` and reports the outcomes.
 
 pub(crate) mod abandoned;
+mod ahead;
 mod attempt_ends;
 mod attempt_leases;
 mod attempt_starts;
@@ -30,6 +31,7 @@ use std::time::Duration;
 use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::abandoned::Abandoned;
+use crate::client::worker_protocol::ahead::Pace;
 use crate::client::worker_protocol::attempt_ends::StoppingAttempt;
 use crate::client::worker_protocol::backoff::Backoff;
 use crate::client::worker_protocol::progress_throttle::ProgressThrottle;
@@ -209,13 +211,15 @@ impl AttemptState {
 struct WaitingAttempt {
     assignment: Attempt,
     /// Set if an earlier attempt of the job, or one that has its device, is still running here. The
-    /// worker returns the job unless that attempt stops by this time.
+    /// worker returns the job unless that attempt stops by this time. A job that was assigned ahead
+    /// must have a slot by then.
     returns_at: Option<Moment>,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct RunningAttempt {
     attempt: AttemptState,
+    started_at: Moment,
     /// The deadline, and the timeout's length.
     timeout: Option<(Moment, Duration)>,
     /// How much the handler has added to the timeout.
@@ -259,7 +263,8 @@ struct Session {
     received: Fence,
     /// The last job listed in a heartbeat.
     last_listed_fence: Fence,
-    /// Received jobs that are waiting for a slot. There are always fewer than `2 * slots`.
+    /// Received jobs that are waiting for a slot. There are always fewer than `2 * slots`, apart
+    /// from those that were assigned ahead.
     waiting: VecDeque<WaitingAttempt>,
     /// Jobs to release. The list includes withdrawn attempts that have stopped. Each entry occupied
     /// a slot.
@@ -327,8 +332,8 @@ pub(crate) struct WorkerProtocol {
     /// The jobs of killed commands must not be reassigned before this time. The worker delays any
     /// request that could cause a reassignment.
     reassign_not_before: Option<Moment>,
-    /// Results to report. There is at most one result per slot, because a slot stays occupied until
-    /// the leader acknowledges the result.
+    /// Results to report. They are bounded, because the leader counts a job as held until it
+    /// acknowledges the result.
     outbox: VecDeque<AttemptReport>,
     /// Reports of interrupted and unstarted attempts that must not be sent yet.
     returns: VecDeque<AttemptReport>,
@@ -340,6 +345,7 @@ pub(crate) struct WorkerProtocol {
     /// Counts how many reports in a row the leader has rejected temporarily.
     deferred_reports: u32,
     progress: ProgressThrottle,
+    pace: Pace,
     stop: Option<Shutdown>,
     exit_reason: Option<StopReason>,
     finished: u64,
@@ -381,6 +387,7 @@ impl WorkerProtocol {
             report_backoff: Backoff::default(),
             deferred_reports: 0,
             progress: ProgressThrottle::default(),
+            pace: Pace::default(),
             stop: None,
             exit_reason: None,
             finished: 0,
@@ -403,6 +410,7 @@ impl WorkerProtocol {
                 self.reassign_not_before.filter(|end| now < *end && is_awaited());
             self.abandon_timed_out(now);
             self.report_overdue_handlers(now);
+            self.return_overdue_jobs_ahead(now);
             self.start_or_release_waiting_jobs(now);
             self.end_crashed_incarnation_if_ready();
             self.send_progress(now);

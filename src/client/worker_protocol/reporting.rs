@@ -5,7 +5,9 @@ use crate::client::error::Error;
 use crate::client::moment::Moment;
 use crate::client::worker_protocol::attempt_ends::is_requeue;
 use crate::client::worker_protocol::backoff::Backoff;
-use crate::client::worker_protocol::{CALL_TIMEOUT, CallTag, WorkerProtocol};
+use crate::client::worker_protocol::{
+    CALL_TIMEOUT, CallTag, JobSource, RunnerKind, WorkerProtocol,
+};
 use crate::jobs::job::{ERROR_BYTES_MAX, EXIT_TRY_LATER};
 use crate::jobs::next_step::{AttemptReport, NextStep};
 use crate::wire::message::{BATCH_UPDATES_MAX, Code, Refusal, Reply, Request};
@@ -56,12 +58,22 @@ impl WorkerProtocol {
             }
             self.reports_in_flight.extend(self.outbox.pop_front());
         }
-        let request = Request::BatchUpdateJobStatus(self.reports_in_flight.clone());
+        let mut reports = self.reports_in_flight.clone();
+        // A command costs more than a round trip, and the replica delivers no more than the slots.
+        let may_ask = self.profile.runs == RunnerKind::Handlers
+            && self.profile.source == JobSource::LongPoll
+            && !self.is_rejecting_jobs();
+        let ahead = self.pace.on_report_sent(now);
+        if let Some(last) = reports.last_mut().filter(|_| may_ask) {
+            last.ahead = ahead;
+        }
+        let request = Request::BatchUpdateJobStatus(reports);
         let timeout = CALL_TIMEOUT.saturating_add(slow_link_upload_time(&request));
         self.queue_outgoing_request(CallTag::Report, request, timeout);
     }
 
     pub(super) fn on_report_response(&mut self, answer: Result<Reply, Error>, now: Moment) {
+        self.pace.on_report_response(now);
         let reported = std::mem::take(&mut self.reports_in_flight);
         let is_by_leader = !answer.as_ref().is_err_and(|error| error.refusal().is_none());
         let sent: Vec<_> = reported.iter().map(|report| report.update.fence).collect();

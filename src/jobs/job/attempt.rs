@@ -133,6 +133,8 @@ details! {
     extended_reports: bool = false, "std::ops::Not::not";
     /// The job is a child, and the cluster accepts `undisturbed` in its report.
     is_child: bool = false, "std::ops::Not::not";
+    /// The worker had no free slot, and must return the job unless one becomes free within 50 ms.
+    ahead: bool = false, "std::ops::Not::not";
     /// The account in which a worker with `--run-as-owner` runs the command.
     run_as_owner: Option<GroupName> = None, "Option::is_none";
 }
@@ -161,6 +163,7 @@ impl JobDetails {
             counts_delays: false,
             extended_reports: false,
             is_child: false,
+            ahead: false,
             run_as_owner: options.owner_unix_account().cloned(),
         }
     }

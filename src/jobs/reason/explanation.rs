@@ -121,14 +121,12 @@ impl DetailedExplanation {
             }
             JobReason::Running { worker, since_ms, fence, attempt, timeout_ms, chosen } => {
                 let limit = timeout_ms.map(|ms| format!(" of at most {}", span(ms)));
-                let Chosen { running, slots, free_workers } = chosen;
                 format!(
                     "Worker {worker} has been running it for {}{}: attempt {attempt}, fence \
-                     {fence}. It was chosen with {running} of its {slots} slots taken, the least \
-                     loaded of {} with a free slot.",
+                     {fence}. {}",
                     ago(since_ms),
                     limit.unwrap_or_default(),
-                    format_count(u64::from(*free_workers), "worker", "workers")
+                    describe_choice(chosen)
                 )
             }
             JobReason::Ended { since_ms, attempt, worker, exit_code, error } => {
@@ -206,6 +204,18 @@ fn describe_batch_wait(open: u64, submitted: u64, is_closed: bool) -> String {
         ),
         (open, true) => format!("It is waiting for its batch: {open} of {of} have not finished."),
     }
+}
+
+fn describe_choice(chosen: &Chosen) -> String {
+    let Chosen { running, slots, free_workers } = chosen;
+    if chosen.is_ahead() {
+        return format!("It fetched the job ahead, while it held {running} for its {slots} slots.");
+    }
+    format!(
+        "It was chosen with {running} of its {slots} slots taken, the least loaded of {} with a \
+         free slot.",
+        format_count(u64::from(*free_workers), "worker", "workers")
+    )
 }
 
 fn describe_jobs_ahead(priority: u8, ahead: u64, higher: u64, is_more: bool) -> String {

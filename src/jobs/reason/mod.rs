@@ -11,25 +11,33 @@ pub(crate) use crate::jobs::reason::explanation::DetailedExplanation;
 pub use crate::jobs::reason::exported::{Explanation, Reason};
 pub(crate) use crate::jobs::reason::keys::ReasonKeys;
 pub(crate) use crate::jobs::reason::kinds::{JobReason, worded_reason};
+use crate::types::AHEAD_MAX;
 
 /// The state of the candidate workers just before an attempt was assigned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "server", derive(schemars::JsonSchema))]
 pub struct Chosen {
-    /// The number of jobs that the chosen worker was running. Always less than `slots`.
+    /// The number of jobs that the chosen worker held. At least `slots` if the attempt was
+    /// assigned ahead, to wait in the worker for a slot.
     pub running: u32,
     /// The chosen worker's slots.
     pub slots: u32,
     /// The number of workers that had a free slot for this kind of job. The count includes the
-    /// chosen worker. Tags are ignored.
+    /// chosen worker, unless the attempt was assigned ahead. Tags are ignored.
     pub free_workers: u32,
 }
 
 impl Chosen {
-    /// Returns whether the chosen worker had a free slot, as it must.
+    /// Returns whether the chosen worker had a free slot.
     #[must_use]
     pub fn is_possible(&self) -> bool {
         self.running < self.slots && self.free_workers >= 1
+    }
+
+    /// Returns whether the attempt was assigned ahead of the worker's slots.
+    #[must_use]
+    pub fn is_ahead(&self) -> bool {
+        self.running.checked_sub(self.slots).is_some_and(|beyond| beyond < AHEAD_MAX)
     }
 }
 

@@ -11,6 +11,7 @@ use crate::jobs::job::{NewJob, Status};
 use crate::jobs::next_step::NextStep;
 use crate::jobs::options::{Options, UniqueUntil};
 use crate::phrases::{CANCELLED, REPLACED, UNSTARTED};
+use crate::queue::ahead::Room;
 use crate::queue::apply::checkpoints::stale_inputs::stale_checkpoints_failure;
 use crate::queue::apply::dependencies::Prerequisites;
 use crate::queue::apply::entry_jobs::EntryJobs;
@@ -224,6 +225,7 @@ impl Machine {
     pub(in crate::queue) fn assign_jobs(
         &mut self,
         pairs: &[Pair],
+        room: Room,
         events: &mut Vec<Event>,
     ) -> usize {
         let positions = 0..ASSIGNMENTS_PER_ENTRY_MAX;
@@ -235,7 +237,7 @@ impl Machine {
         for (position, pair) in positions.zip(pairs.iter()) {
             let Some(job) = self.jobs.get(&pair.job) else { continue };
             let fence = Fence::new(self.applied, position);
-            let Some(run) = self.build_run_if_assignable(job, pair, fence) else { continue };
+            let Some(run) = self.build_run_if_assignable(job, pair, room, fence) else { continue };
             let deadline_ms = self.attempt_deadline(job, &run);
             let lease_ms = self.lease_ms_if_extension_due(job, 0);
             let size = job.slots_and_needs();
@@ -306,12 +308,19 @@ impl Machine {
     }
 
     /// Returns the assignment for a pair, if it is still valid.
-    fn build_run_if_assignable(&self, job: &Job, pair: &Pair, fence: Fence) -> Option<Run> {
+    fn build_run_if_assignable(
+        &self,
+        job: &Job,
+        pair: &Pair,
+        room: Room,
+        fence: Fence,
+    ) -> Option<Run> {
         let worker = self.registry.get(&pair.worker)?;
         let class = job.class();
         let fits = job.is_ready()
             && worker.incarnation == pair.incarnation
-            && self.has_free_slot_counting_stopping(worker)
+            && (self.has_free_slot_counting_stopping(worker)
+                || room == Room::Ahead && self.can_assign_ahead(worker, job))
             && self.worker_accepts_job(worker, job)
             && self.has_free_capacity_for(worker, &job.slots_and_needs())
             && (!job.is_suspect()

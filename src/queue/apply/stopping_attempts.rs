@@ -248,13 +248,18 @@ impl Machine {
         self.stopping.counts.get(&(worker.id.clone(), worker.incarnation)).copied().unwrap_or(0)
     }
 
-    /// Returns how many of a worker's slots are occupied by running or stopping attempts. Just
-    /// after the level has risen, there may be more attempts than slots.
+    /// Returns how many of a worker's slots are occupied by running or stopping attempts.
     pub(crate) fn occupied_slots(&self, worker: &Worker) -> u32 {
+        self.slots_held_by(worker).min(worker.slots)
+    }
+
+    /// Like [`Machine::occupied_slots`], but also counts the attempts beyond the slots. They were
+    /// assigned ahead, or the level has just risen.
+    pub(in crate::queue) fn slots_held_by(&self, worker: &Worker) -> u32 {
         let running = u32::try_from(worker.running.len()).unwrap_or(u32::MAX);
         let others = self.slots_held_by_stopping_attempts(worker)
             + self.allocations.slots_used_beyond_one_per_attempt(&worker.id);
-        running.saturating_add(others).min(worker.slots)
+        running.saturating_add(others)
     }
 
     /// Like [`Worker::is_free`], but also counts stopping attempts.

@@ -9,6 +9,7 @@
 //!
 //! A worker with [`PREFETCH_TAG`] holds jobs that it has not started. When it repeats a job, it
 //! reports progress before the start, so its death says nothing about a job without progress.
+//! Neither does a death say anything about an attempt that was assigned ahead.
 //!
 //! Suspects wait in their own ready lines, so the scheduler skips all of them at once.
 
@@ -75,8 +76,8 @@ impl CrashEvidence {
         let mut possible_causes = 0_usize;
         for job in worker.running.values().filter_map(|id| machine.job(*id)) {
             let has_started = crash.counts_as_started(job);
-            // A first attempt starts without a report.
-            possible_causes += usize::from(has_started || job.attempt == 1);
+            // A first attempt starts without a report, as does one that was assigned ahead.
+            possible_causes += usize::from(has_started || job.attempt == 1 || job.is_ahead());
             if has_started {
                 crash.highest = crash.highest.max(job.suspect_flag_and_crash_count());
                 crash.is_unclear |= job.is_suspect() && !job.constraints().had_unclear_death;
@@ -93,7 +94,8 @@ impl CrashEvidence {
         let is_reported = job.extra.as_ref().is_some_and(|extra| {
             extra.progress.is_some() || extra.put_off >= PREFETCHED_ATTEMPTS_MAX
         });
-        self.held_count.is_none_or(|count| is_reported || count == 1 && job.attempt == 1)
+        !job.is_ahead()
+            && self.held_count.is_none_or(|count| is_reported || count == 1 && job.attempt == 1)
     }
 
     pub(crate) fn blame_for(self, job: &Job) -> Blame {

@@ -64,7 +64,8 @@ impl WorkerState {
 
 /// One worker.
 ///
-/// `running` holds at most `slots` jobs, and none unless the worker is live.
+/// `running` holds at most `slots` jobs, apart from those that were assigned ahead. It holds none
+/// unless the worker is live.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Worker {
     /// Stable across restarts.
@@ -451,10 +452,10 @@ impl Registry {
     /// Records that a worker holds a job.
     ///
     /// # Panics
-    /// Panics unless the worker is known, has a free slot and does not yet hold this fence.
+    /// Panics unless the worker is known, has room and does not yet hold this fence.
     pub fn hold(&mut self, id: &WorkerId, fence: Fence, job: JobId) {
         self.update_worker(id, |worker| {
-            assert!(worker.has_slot(), "worker {} has no free slot", worker.id);
+            assert!(worker.has_room_ahead(), "worker {} has no room", worker.id);
             worker.last_assigned = worker.last_assigned.max(fence);
             let former = worker.running.insert(fence, job);
             assert!(former.is_none(), "two jobs have the same fence {fence}");

@@ -111,6 +111,7 @@ impl Machine {
                 && self.level >= Level::SIGNAL_QUEUES;
             attempt.details.is_child =
                 job.extra.is_some() && self.level >= Level::CALLS && self.caller_of(job).is_some();
+            attempt.details.ahead = job.is_ahead();
             assignments.push(attempt);
         }
         (assignments, true)

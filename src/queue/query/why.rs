@@ -70,7 +70,7 @@ impl Machine {
     ) -> Chosen {
         let free = self.registry.offers().get(&class.work).copied().unwrap_or_default();
         Chosen {
-            running: self.occupied_slots(worker),
+            running: self.slots_held_by(worker),
             slots: worker.slots,
             free_workers: u32::try_from(free).unwrap_or(u32::MAX),
         }

@@ -212,7 +212,7 @@ impl<'a> Backlog<'a> {
                 quota.reserve_start(group);
             }
             self.reserving.push((job, turns?));
-            return Some(Choice::Reserve);
+            return Some(Choice::Reserve(job));
         }
         let worker = workers.best_non_declining_worker(pool, job, &size).unwrap_or(target.worker);
         let number = workers.allocate_capacity(pool, worker, &size)?;

@@ -8,6 +8,7 @@ use crate::queue::index::resources::WorkerCapacity;
 use crate::queue::index::skyline::ResourceVector;
 use crate::queue::index::workers::{Load, Place, Worker};
 use crate::queue::machine::Machine;
+use crate::queue::scheduler::memory::AheadRoom;
 use crate::queue::scheduler::proposed::Proposed;
 use crate::types::{Fence, Incarnation, QueueName, WorkerId};
 
@@ -125,6 +126,7 @@ pub(super) struct Candidates<'a> {
     alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
     proposed: &'a Proposed,
     has_sizes: bool,
+    ahead: Vec<AheadRoom>,
     examined: BTreeMap<&'a WorkerId, Candidate<'a>>,
 }
 
@@ -134,8 +136,9 @@ impl<'a> Candidates<'a> {
         alive: &'a dyn Fn(&WorkerId, Incarnation) -> bool,
         proposed: &'a Proposed,
         has_sizes: bool,
+        ahead: Vec<AheadRoom>,
     ) -> Self {
-        Self { machine, alive, proposed, has_sizes, examined: BTreeMap::new() }
+        Self { machine, alive, proposed, has_sizes, ahead, examined: BTreeMap::new() }
     }
 
     pub(super) fn is_alive(&self, worker: &Worker) -> bool {
@@ -175,7 +178,11 @@ impl<'a> Candidates<'a> {
             chosen = LastChosen::Proposed(taken.number);
             has_suspect |= taken.suspects > 0;
         }
-        if load.running >= load.slots {
+        let mut free_slots = load.slots.saturating_sub(load.running);
+        if let Some(ahead) = self.ahead.iter().find(|it| it.worker == worker.id) {
+            (load.running, free_slots) = (ahead.held, ahead.room);
+        }
+        if free_slots == 0 {
             return None;
         }
         let mut room = if self.has_sizes {
@@ -184,7 +191,7 @@ impl<'a> Candidates<'a> {
             WorkerCapacity::default()
         };
         taken.iter().flat_map(|taken| &taken.sizes).for_each(|size| room.subtract(size));
-        room.slots = load.slots - load.running;
+        room.slots = free_slots;
         let rank = WorkerRank { load, chosen, worker: &worker.id };
         Some(Candidate { worker, rank, has_suspect, room, reserved: Vec::new() })
     }

@@ -33,6 +33,14 @@ pub(super) enum Firmness {
     TakenOver,
 }
 
+/// What a full worker holds, including proposals, and how many more jobs it accepts.
+#[derive(Clone, Debug)]
+pub(super) struct AheadRoom {
+    pub(super) worker: WorkerId,
+    pub(super) held: u32,
+    pub(super) room: u32,
+}
+
 /// The turns of overtaken jobs, and the workers that jobs have reserved or must avoid.
 ///
 /// Jobs of different sizes share a line and its turns. A small job that overtakes a large one would
@@ -49,6 +57,8 @@ pub(crate) struct RoundHints {
     /// The jobs that have yielded their turn to a job that needs a shared resource.
     yielded: BTreeSet<JobId>,
     pub(super) returns: DeclineHistory,
+    /// The only workers with room, in a round that assigns jobs ahead.
+    pub(super) ahead: Vec<AheadRoom>,
     /// See [`RoundHints::for_explanation`].
     is_for_explanation: bool,
     /// Seeded bugs of this scheduler alone, so that one test can compare several rules.
@@ -61,6 +71,11 @@ impl RoundHints {
     /// a job that still waits beside a doubtful worker with room must have a firm reservation.
     pub(super) fn for_explanation() -> Self {
         Self { is_for_explanation: true, ..Self::default() }
+    }
+
+    /// Returns the hints for a round that assigns jobs ahead. What it learns is of no use later.
+    pub(super) fn for_round_ahead(&self, ahead: Vec<AheadRoom>) -> Self {
+        Self { kept_turns: self.kept_turns.clone(), ahead, ..Self::default() }
     }
 
     /// Returns whether a job keeps its reservation instead of trying a doubtful worker.

@@ -43,8 +43,10 @@
 //! returns. It is not replicated.
 //!
 //! [`place`] is a shortcut for new jobs that would overtake no other. It chooses their workers
-//! before the submit is applied, so that both entries replicate together.
+//! before the submit is applied, so that both entries replicate together. `schedule_ahead` follows
+//! a round, and gives plain jobs to full workers that have asked for more.
 
+mod ahead;
 mod backlog;
 mod candidates;
 mod fair_share;
@@ -74,6 +76,7 @@ use crate::queue::scheduler::workers::FreeWorkers;
 use crate::seeded_bugs::{Bug, is_planted};
 use crate::types::{ASSIGNMENTS_PER_ENTRY_MAX, Incarnation, JobId, WorkerId};
 
+pub(crate) use crate::queue::scheduler::ahead::{AheadRequest, schedule_ahead};
 pub(in crate::queue) use crate::queue::scheduler::fair_share::{
     is_larger_than_running_jobs, is_much_larger,
 };
@@ -87,7 +90,7 @@ static PLAIN: Size = Size::PLAIN;
 /// What the scheduler does for the job whose turn it is.
 enum Choice {
     Start(Pair),
-    Reserve,
+    Reserve(JobId),
 }
 
 /// Chooses workers for at most `max` pending jobs. The result always fits in one entry.
@@ -139,8 +142,8 @@ pub(crate) fn schedule_with_hints(
         match round.assign_or_reserve_next() {
             Some(Choice::Start(pair)) => pairs.push(pair),
             // Reservations matter only to the starts that follow them.
-            Some(Choice::Reserve) if round.may_start_any_job() => {}
-            Some(Choice::Reserve) | None => break,
+            Some(Choice::Reserve(_)) if round.may_start_any_job() => {}
+            Some(Choice::Reserve(_)) | None => break,
         }
     }
     pairs
@@ -179,7 +182,7 @@ fn simulate_round(
     for _ in 0..ASSIGNMENTS_PER_ENTRY_MAX {
         match round.assign_or_reserve_next() {
             Some(Choice::Start(pair)) => is_waiting &= pair.job != job,
-            Some(Choice::Reserve) => {}
+            Some(Choice::Reserve(_)) => {}
             None => break,
         }
     }

@@ -150,13 +150,14 @@ impl<'a> FreeWorkers<'a> {
         };
         let pools: Vec<_> = demands.map(pool).collect();
         let has_sizes = pools.iter().any(|pool| !pool.demand.size.is_one_slot_without_needs());
+        let ahead = std::mem::take(&mut memory.ahead);
         Self {
             machine,
             pools,
             full_pools: 0,
             has_sizes,
             rest: machine.registry.free_workers().iter(),
-            candidates: Candidates::new(machine, alive, proposed, has_sizes),
+            candidates: Candidates::new(machine, alive, proposed, has_sizes, ahead),
             reservations: Reservations::new(machine),
             memory,
             last: proposed.last_proposal_number(),

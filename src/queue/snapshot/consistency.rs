@@ -81,7 +81,11 @@ impl Machine {
             assert!(job.attempt >= 1 && job.attempts_used() >= 1, "job {}", job.id);
             assert!(job.extra.iter().all(|extra| !extra.is_empty()), "job {}", job.id);
             assert_eq!(job.ending.is_some(), job.status.is_final(), "job {}", job.id);
-            assert!(job.run.iter().all(|run| run.chosen.is_possible()), "job {}", job.id);
+            assert!(
+                job.run.iter().all(|run| self.is_possible_choice(run.chosen)),
+                "job {}",
+                job.id
+            );
             assert!(job.ending.iter().all(|ending| ending.order < self.next_finish_order));
             assert!(self.forgotten.get(job.id).is_none(), "job {} exists but is purged", job.id);
             let awaits_key =
@@ -109,7 +113,8 @@ impl Machine {
             assert!(cron.paused_ms.is_none() || cron.next_ms.is_none(), "paused cron has a slot");
         }
         for worker in self.registry.iter() {
-            assert!(worker.running.len() <= worker.slots as usize);
+            assert!(self.attempts_with_slots(worker) <= worker.slots as usize);
+            assert!(worker.running.len() <= (worker.slots + crate::types::AHEAD_MAX) as usize);
         }
     }
 

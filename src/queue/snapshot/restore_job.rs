@@ -65,7 +65,7 @@ pub(in crate::queue) fn check_job_consistent(
     let holds = machine.registry.get(&run.worker).is_some_and(|worker| {
         let is_adopted = worker.incarnation != run.incarnation;
         (!is_adopted || machine.worker_supports_leases(&worker.id))
-            && worker.has_slot()
+            && machine.can_hold(worker, job)
             && worker.takes(&job.class())
             && worker.last_assigned >= run.fence
             && !worker.running.contains_key(&run.fence)
@@ -195,7 +195,7 @@ impl SharedNames for BTreeSet<WorkerId> {
         if !is_issued_fence(machine, it.fence) {
             return Err(inconsistency_error("a job has a fence that was never issued"));
         }
-        if !it.chosen.is_possible() {
+        if !machine.is_possible_choice(it.chosen) {
             return Err(inconsistency_error("a worker was chosen without a free slot"));
         }
         Ok(Run {

@@ -5,7 +5,8 @@ use crate::jobs::command::{Command, Pair};
 use crate::jobs::job::NewJob;
 use crate::queue::machine::Machine;
 use crate::queue::scheduler::{
-    Proposed, RoundHints, may_preassign, preassign_with_hints, schedule_with_hints,
+    AheadRequest, Proposed, RoundHints, may_preassign, preassign_with_hints, schedule_ahead,
+    schedule_with_hints,
 };
 use crate::raft::configuration;
 use crate::raft::core::Role;
@@ -20,7 +21,7 @@ use crate::types::{
 use crate::wire::peer::condition::Handover;
 
 /// Maximum assignments per entry, which keeps turns short. The rest wait for the next turn.
-const ASSIGNMENTS_MAX: usize = 256;
+pub(super) const ASSIGNMENTS_MAX: usize = 256;
 
 const _: () = assert!(ASSIGNMENTS_MAX as u64 <= ASSIGNMENTS_PER_ENTRY_MAX);
 
@@ -122,7 +123,7 @@ impl<W> Replica<W> {
         }
         let pairs = self.choose_assignments(None);
         if !pairs.is_empty() {
-            self.propose_assignments(pairs);
+            self.propose_assignments(pairs, Command::AssignJob);
         } else if let Some(leader) = &mut self.leader {
             leader.idle_at = applied;
         }
@@ -133,6 +134,17 @@ impl<W> Replica<W> {
         self.run_with_scheduler_state(|machine, is_available, proposed, memory| {
             let machine = predicted.unwrap_or(machine);
             schedule_with_hints(machine, is_available, proposed, memory, ASSIGNMENTS_MAX)
+        })
+    }
+
+    /// Chooses jobs for the full workers that have asked for more.
+    pub(super) fn choose_assignments_ahead(
+        &mut self,
+        predicted: Machine,
+        requests: &[AheadRequest],
+    ) -> Vec<Pair> {
+        self.run_with_scheduler_state(|_, is_available, proposed, memory| {
+            schedule_ahead(predicted, is_available, proposed, memory, requests, ASSIGNMENTS_MAX)
         })
     }
 
@@ -152,14 +164,18 @@ impl<W> Replica<W> {
         pairs
     }
 
-    pub(super) fn propose_assignments(&mut self, mut pairs: Vec<Pair>) -> Option<Index> {
+    pub(super) fn propose_assignments(
+        &mut self,
+        mut pairs: Vec<Pair>,
+        command: fn(Vec<Pair>) -> Command,
+    ) -> Option<Index> {
         let fitting = self.reserve_output_space(&pairs);
         if fitting < pairs.len() {
             pairs.truncate(fitting);
             self.leader.as_mut()?.output_blocked_at = Some(self.now);
             pairs.first()?;
         }
-        let index = self.propose(Command::AssignJob(pairs.clone()), self.now, Waits::Nobody)?;
+        let index = self.propose(command(pairs.clone()), self.now, Waits::Nobody)?;
         self.leader.as_mut()?.assignments.add(index, pairs, &self.machine);
         Some(index)
     }
@@ -203,7 +219,7 @@ impl<W> Replica<W> {
     /// Assigns the jobs that were just proposed.
     pub(in crate::replica) fn propose_preassignments(&mut self, pairs: Vec<Pair>) {
         if !pairs.is_empty()
-            && let Some(index) = self.propose_assignments(pairs)
+            && let Some(index) = self.propose_assignments(pairs, Command::AssignJob)
             && let Some(leader) = &mut self.leader
         {
             leader.placed_index = index;

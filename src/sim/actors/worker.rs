@@ -54,6 +54,9 @@ const LEAVES_ONE_IN: u32 = 20_000;
 /// A busy worker reports progress on one in this many steps.
 const PROGRESS_ONE_IN: u32 = 30;
 
+/// A worker of handlers asks for fewer than this many jobs ahead, whatever its pace.
+const AHEAD_CHOICES: u64 = 7;
+
 /// One in this many workers does not support long leases, like the tiny client.
 const RELEASED_ONE_IN: u32 = 5;
 
@@ -534,11 +537,19 @@ impl Worker {
     }
 
     /// Makes a call as a real worker's runtime does.
-    fn start_call(&mut self, (tag, request, timeout): Call, now: u64, recorder: &mut Recorder) {
+    fn start_call(&mut self, (tag, mut request, timeout): Call, now: u64, recorder: &mut Recorder) {
         if self.host_node.as_ref().is_some_and(|home| !home.is_ready)
             && requires_ready_node(&request)
         {
             return self.deliver_input(Input::Response(tag, Err(not_ready_error(&request))));
+        }
+        // Few simulated jobs are quick, so the protocol itself would rarely ask for jobs ahead.
+        if let Request::BatchUpdateJobStatus(reports) = &mut request
+            && let Some(last) = reports.last_mut()
+            && (self.profile.runs, self.profile.source)
+                == (RunnerKind::Handlers, JobSource::LongPoll)
+        {
+            last.ahead = last.ahead.max(u32::try_from(now % AHEAD_CHOICES).unwrap_or(0));
         }
         if let CallTag::Register { incarnation, .. } = tag {
             self.incarnation = Some(incarnation);

@@ -37,6 +37,8 @@ pub(crate) struct LeaseCounts {
     pub(crate) started_at_most_once: u64,
     /// Started with several slots or with resources.
     pub(crate) sized_starts: u64,
+    /// Assigned to a worker without a free slot.
+    pub(crate) starts_ahead: u64,
     pub(crate) checkpoints_saved: u64,
     /// Started with the checkpoints of an earlier attempt.
     pub(crate) resumed: u64,
@@ -55,6 +57,7 @@ impl LeaseCounts {
         self.forgotten += other.forgotten;
         self.started_at_most_once += other.started_at_most_once;
         self.sized_starts += other.sized_starts;
+        self.starts_ahead += other.starts_ahead;
         self.checkpoints_saved += other.checkpoints_saved;
         self.resumed += other.resumed;
         self.bulk_comparisons += other.bulk_comparisons;

@@ -197,6 +197,7 @@ impl Reference {
             (self.resources.sized_job_start_count(), self.bulk_comparisons);
         LeaseCounts {
             sized_starts,
+            starts_ahead: self.resources.start_ahead_count(),
             checkpoints_saved,
             resumed,
             bulk_comparisons,
@@ -281,7 +282,7 @@ impl Reference {
                     self.update_held_jobs(entry.index);
                     self.fairness.track_attempts_of_owners(&self.machine, entry.index);
                     self.check_dependencies()?;
-                    if let Command::AssignJob(pairs) = command {
+                    if let Command::AssignJob(pairs) | Command::AssignAhead(pairs) = command {
                         self.last_assignment_index
                             .extend(pairs.iter().map(|pair| (pair.job, entry.index)));
                         self.check_assignments(entry.index, entry.term, &applied.events)?;
@@ -340,7 +341,7 @@ impl Reference {
             Command::RetryJob(ids, _) => {
                 ids.iter().for_each(|job| self.update_ready_position(*job, index));
             }
-            Command::AssignJob(pairs) => {
+            Command::AssignJob(pairs) | Command::AssignAhead(pairs) => {
                 pairs.iter().for_each(|pair| self.update_ready_position(pair.job, index));
                 let jobs = pairs.iter().filter_map(|pair| self.machine.job(pair.job));
                 jobs.for_each(|job| self.fairness.record_turn(job, index));

@@ -32,11 +32,16 @@ pub(super) struct ResourceChecker {
     holdings: BTreeMap<Fence, HeldResources>,
     passes: BTreeMap<JobId, BTreeMap<Rival, Vec<Index>>>,
     sized_starts: u64,
+    starts_ahead: u64,
 }
 
 impl ResourceChecker {
     pub(super) fn sized_job_start_count(&self) -> u64 {
         self.sized_starts
+    }
+
+    pub(super) fn start_ahead_count(&self) -> u64 {
+        self.starts_ahead
     }
 
     /// Adopts a machine's grants without checking them.
@@ -73,6 +78,17 @@ impl ResourceChecker {
         for event in events {
             let Event::Assigned { worker, incarnation, job, fence } = event else { continue };
             let size = machine.job(*job).map(|job| job.slots_and_needs()).unwrap_or_default();
+            if let Some(job) = machine.job(*job).filter(|job| job.is_ahead()) {
+                check_job_ahead(machine, job)?;
+                if self.holdings.values().any(|it| it.worker == *worker && it.slots > 1) {
+                    return Err(format!(
+                        "job {} went ahead beside an attempt with several slots; expected it to \
+                         wait for a slot",
+                        job.id
+                    ));
+                }
+                self.starts_ahead += 1;
+            }
             if !size.is_one_slot_without_needs() {
                 let assignments = machine.assignments(worker, *incarnation, Fence(fence.0 - 1), 1);
                 // The payload may be on a simulated disk that the reference cannot read.
@@ -101,7 +117,8 @@ impl ResourceChecker {
 
     fn check_worker_capacity(&self, machine: &Machine, worker: &Worker) -> Result<(), Violation> {
         let own = || self.holdings.values().filter(|it| it.worker == worker.id);
-        let slots = own().map(|it| it.slots as usize - 1).sum::<usize>() + worker.running.len();
+        let slots = own().map(|it| it.slots as usize - 1).sum::<usize>()
+            + machine.attempts_with_slots(worker);
         if slots > worker.slots as usize {
             return Err(format!(
                 "attempts occupy {slots} slots; expected at most the {} slots of worker {}",
@@ -181,5 +198,18 @@ impl ResourceChecker {
             )),
             false => Ok(()),
         }
+    }
+}
+
+/// Checks a job that has just been assigned to a worker without a free slot.
+fn check_job_ahead(machine: &Machine, job: &Job) -> Result<(), Violation> {
+    let rules = machine.rules(&job.queue);
+    let is_plain = !job.options().is_at_most_once()
+        && job.slots_and_needs().is_one_slot_without_needs()
+        && job.crashed_attempts().next().is_none()
+        && rules.is_none_or(|it| it.limit.is_none() && it.rate.is_none());
+    match is_plain {
+        true => Ok(()),
+        false => Err(format!("job {} was assigned ahead; expected it to wait for a slot", job.id)),
     }
 }

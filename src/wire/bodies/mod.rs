@@ -571,6 +571,8 @@ struct UpdateBody {
     progress: Option<Box<Said>>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     undisturbed: bool,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    ahead: Option<u32>,
 }
 
 impl From<&StatusUpdate> for UpdateBody {
@@ -601,6 +603,7 @@ impl From<&StatusUpdate> for UpdateBody {
             step_failed: false,
             progress: None,
             undisturbed: false,
+            ahead: None,
         }
     }
 }
@@ -621,6 +624,7 @@ impl From<&AttemptReport> for UpdateBody {
             step_failed: report.next == NextStep::StepFailed,
             progress: report.progress.clone(),
             undisturbed: report.is_undisturbed,
+            ahead: Some(report.ahead).filter(|jobs| *jobs > 0),
             ..Self::from(&report.update)
         };
         Self { is_final, retry_after_ms, hold_group, counts, interrupted, unstarted, ..plain }
@@ -650,7 +654,8 @@ impl UpdateBody {
             it.note = truncate(&it.note, NOTE_BYTES_MAX).into();
         }
         let (update, is_undisturbed) = (StatusUpdate { job, fence, verdict }, self.undisturbed);
-        let report = AttemptReport { update, next, usage, progress, is_undisturbed };
+        let ahead = self.ahead.unwrap_or_default();
+        let report = AttemptReport { update, next, usage, progress, is_undisturbed, ahead };
         reject_if_invalid(name, report.fault()).map(|()| report)
     }
 }

@@ -1,5 +1,6 @@
 //! One replica with simulated peers, under badly timed disk writes, applies and requests.
 
+mod ahead;
 mod blame;
 mod floor;
 mod hosts;

@@ -1,5 +1,6 @@
 //! Tests of the worker protocol with a scripted clock and scripted responses.
 
+mod ahead;
 mod ends;
 mod leases;
 mod stops;

@@ -160,7 +160,11 @@ impl Machine {
         let Some(claim) = claim else { return };
         self.record_process_and_resources(worker, claim);
         let kept = fences_kept_by_claim(claim);
-        for job in self.leases.jobs_detached_from(worker, Some(claim.id)).collect::<Vec<_>>() {
+        let all = || self.leases.jobs_detached_from(worker, Some(claim.id));
+        let is_ahead = |id: &JobId| self.jobs.get(id).is_some_and(|job| job.is_ahead());
+        // The attempts that need a slot go first.
+        let jobs = all().filter(|id| !is_ahead(id)).chain(all().filter(is_ahead));
+        for job in jobs.collect::<Vec<_>>() {
             let Some(attempt) = self.leases.get(job).cloned() else { continue };
             if kept.contains(&attempt.fence) {
                 self.adopt_detached_attempt(attempt);
@@ -177,9 +181,10 @@ impl Machine {
         let is_stopping = self.stopping.get(id).is_some();
         if is_stopping {
             self.transfer_stopping_attempt(id, worker.incarnation);
-        } else if worker.has_slot()
-            && self.jobs.get(&id).is_some_and(|it| worker.takes(&it.class()))
-        {
+        } else if self.jobs.get(&id).is_some_and(|job| {
+            (worker.has_slot() || job.is_ahead() && worker.has_room_ahead())
+                && worker.takes(&job.class())
+        }) {
             self.registry.hold(&attempt.worker, fence, id);
         } else {
             return;

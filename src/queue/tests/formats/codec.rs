@@ -149,6 +149,7 @@ fn samples() -> Vec<Stamped> {
             }),
         ),
         Command::RecordDeclarations(queue("q"), vec![1, u64::MAX]),
+        Command::AssignAhead(vec![pair(1, "w", 7)]),
         Command::RedoJobs(vec![id(1)], "row-*".into(), RedoMode::DryRun),
         Command::Wait(Box::new(WaitRequest::new((id(1), Fence(7)), "label", 9, 3)), Some(id(2))),
         on_behalf_of(None, Command::CancelJob(vec![id(1)])),

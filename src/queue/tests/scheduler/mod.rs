@@ -1,6 +1,7 @@
 //! Which job starts next and where, under the rules of queues and groups.
 
 mod accounts;
+mod ahead;
 mod array_limits;
 mod exceptions;
 mod fair_share;

@@ -71,6 +71,7 @@ fn report(rig: &mut Rig, job: u64, completed: bool, usage: Usage) {
         usage,
         progress: None,
         is_undisturbed: false,
+        ahead: 0,
     }]));
 }
 

@@ -38,7 +38,7 @@ use crate::jobs::output_limit::KEEP_OUTPUT_BYTES_MAX;
 use crate::jobs::resources::{Resource, Resources, Selection};
 use crate::net::replica_queries;
 use crate::types::{
-    CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
+    AHEAD_MAX, CronName, Fence, GroupName, IdError, Incarnation, JobId, QueueName, Tag, WorkerId,
 };
 use crate::web::api::lossy_text::WithLossyText;
 use crate::web::api::responses::Json;
@@ -298,6 +298,10 @@ struct AssignedShape {
     /// The job is a child, and the cluster accepts `undisturbed` in its report.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     is_child: bool,
+    /// The job was assigned beyond the worker's slots. Report it as `unstarted` if no slot is free
+    /// within 50 ms.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    ahead: bool,
     /// The job limits its interruptions, so a stopping worker should not release it early.
     /// Nodes up to release 0.3.0 omit this key, which then counts as true.
     has_interruption_limit: bool,
@@ -336,6 +340,7 @@ impl From<&Attempt> for AssignedShape {
             resources: details.resources.clone(),
             has_checkpoints: details.has_checkpoints,
             is_child: details.is_child,
+            ahead: details.ahead,
             has_interruption_limit: details.has_interruption_limit,
             setup: setup.map(SetupShape),
             body: BodyShape::from(body),
@@ -656,6 +661,10 @@ struct RefillBody {
     #[serde(default)]
     #[schemars(with = "Option<schema::Duration>")]
     wait: Option<String>,
+    /// Hold up to this many plain jobs beyond the worker's slots. Applies to this request only.
+    #[serde(default, deserialize_with = "deserialize_or_default")]
+    #[schemars(range(max = AHEAD_MAX))]
+    ahead: u32,
 }
 
 /// The result of reporting one attempt.
@@ -705,10 +714,11 @@ pub(super) async fn report_attempts(
             Refusal { item: Some(at), message, ..refusal }
         })
     });
-    let updates = updates.collect::<Result<Vec<_>, _>>()?;
-    if updates.is_empty() {
+    let mut updates = updates.collect::<Result<Vec<_>, _>>()?;
+    let Some(last) = updates.last_mut() else {
         return Err(Refusal::invalid("the report has no jobs"));
-    }
+    };
+    last.ahead = reserve.as_ref().map_or(0, |refill| refill.ahead);
     let updates = apply_ok_codes_and_output_limit(&call, updates).await?;
     if let Some(fault) = updates.iter().find_map(AttemptReport::fault) {
         return Err(Refusal::invalid(fault));
