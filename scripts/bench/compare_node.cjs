@@ -1,6 +1,8 @@
 // The Node.js workloads of compare.py. Prints the number of jobs per second.
 //
 // Usage: compare_node.cjs raftq|bullmq|bullmq-waitaof submit|work ADDRESSES JOBS PACKAGE_DIRECTORY
+//
+// NODE_SLOTS and NODE_HANDLER_MS change the workers' slots, and how long a handler waits.
 'use strict';
 
 const { setImmediate: nextTurn, setTimeout: sleep } = require('node:timers/promises');
@@ -9,7 +11,8 @@ const QUEUE = 'jobs';
 const ARGUMENT = { text: 'x'.repeat(100) };
 
 /** The default of raftq. BullMQ's default is 1. */
-const SLOTS = 10;
+const SLOTS = Number(process.env.NODE_SLOTS ?? 10);
+const HANDLER_MS = Number(process.env.NODE_HANDLER_MS ?? 0);
 
 const CHECK_INTERVAL_MS = 100;
 
@@ -20,11 +23,12 @@ const [name, action, addresses, count, directory] = process.argv.slice(2);
 const jobs = Number(count);
 const library = require(directory);
 
-/** The time of each handler call. Recording it is all that a handler does. */
+/** The time of each handler call. */
 const calls = [];
 
 async function handler() {
   calls.push(performance.now());
+  if (HANDLER_MS > 0) await sleep(HANDLER_MS);
 }
 
 /** Resolves when the handler has been called for all jobs, or when the worker stalls. */

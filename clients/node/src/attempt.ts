@@ -227,6 +227,8 @@ export interface Assignment extends RetryBudget {
   has_interruption_limit?: boolean;
   /** The job is the child of a call, so its report may be `undisturbed`. */
   is_child?: boolean;
+  /** The worker had no free slot, and returns the job unless one becomes free soon. */
+  ahead?: boolean;
   keep_output?: number;
   slot_ms?: number;
   slots?: number | null;

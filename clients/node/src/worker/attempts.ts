@@ -12,6 +12,7 @@ import { type Grant, devicesOf } from '../resources.js';
 import { GIVE_UP_MS, ORDINARY_LEASE_MS, abortAfterMs } from './lease.js';
 import type { Logged } from './live-logs.js';
 import { PULSE_MS, SHUTDOWN_MESSAGE, type Settings, type ToRunner } from './messages.js';
+import { HOLD_MS, type Pace } from './pace.js';
 import type { AttemptId, Reporter } from './reporter.js';
 
 /** Maximum number of jobs in one heartbeat. */
@@ -33,11 +34,11 @@ interface Attempt {
   /** The log has only the package's advice, which must not change the result's bytes. */
   isOnlyAdvice?: boolean;
   leaseMs: number;
-  /** When the handler was called. */
-  startedAt?: number;
+  /** The runner has said that it called the handler. */
+  isStarted?: true;
   /**
-   * When the current stage ends: the wait for a predecessor, the timeout, the time to stop after an
-   * abort, or the wait for rejections after the handler has returned.
+   * When the current stage ends: the wait for a slot or a predecessor, the timeout, the time to stop
+   * after an abort, or the wait for rejections after the handler has returned.
    */
   deadline: number;
   /** When the grace period ended. */
@@ -79,8 +80,9 @@ export class Attempts {
   readonly #slots: number;
   readonly #resources: Grant;
   readonly #reporter: Reporter;
+  readonly #pace: Pace;
   readonly #owner: Owner;
-  /** The leader refills a cancelled job's slot before the handler has stopped. */
+  /** Jobs that were assigned ahead, or to the slot of a handler that has not stopped yet. */
   readonly #waiting = new Map<string, Attempt>();
   readonly #running = new Map<string, Attempt>();
   /** Handlers that have just returned. A rejection that they left behind can still fail them. */
@@ -89,18 +91,25 @@ export class Attempts {
   readonly #stuck = new Map<string, Assignment>();
   /** By job id: the running and stuck handlers. */
   readonly #handlers = new Map<string, Handler>();
+  #holdTimer: NodeJS.Timeout | undefined;
   #heldOffset = 0;
   #isAbandoned = false;
 
-  constructor({ slots, resources }: Settings, reporter: Reporter, owner: Owner) {
+  constructor({ slots, resources }: Settings, reporter: Reporter, pace: Pace, owner: Owner) {
     this.#slots = slots;
     this.#resources = resources;
     this.#reporter = reporter;
+    this.#pace = pace;
     this.#owner = owner;
   }
 
   get size(): number {
     return this.#waiting.size + this.#running.size + this.#returned.size;
+  }
+
+  /** Whether a slot that becomes free finds a job here. */
+  get hasSpare(): boolean {
+    return this.#waiting.size > 0;
   }
 
   /** The number of running attempts that can outlive the worker's incarnation. */
@@ -142,7 +151,8 @@ export class Attempts {
     const key = String(job.fence);
     const leaseMs = job.lease_ms ?? ORDINARY_LEASE_MS;
     this.#mustWait(job);
-    const deadline = performance.now() + PREDECESSOR_MS;
+    const deadline = performance.now() + (job.ahead ? HOLD_MS : PREDECESSOR_MS);
+    if (job.ahead) this.#holdTimer ??= setTimeout(() => this.#checkHold(), HOLD_MS);
     this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, deadline });
   }
 
@@ -150,8 +160,13 @@ export class Attempts {
   fill(): void {
     if (this.#waiting.size === 0 || this.#owner.silenceMs() >= GIVE_UP_MS) return;
     const jobs: Assignment[] = [];
+    const now = performance.now();
     for (const [key, attempt] of this.#waiting) {
       if (this.#running.size >= this.#slots) break;
+      if (attempt.job.ahead && now >= attempt.deadline) {
+        this.#returnJobsAhead();
+        continue;
+      }
       if (this.#mustWait(attempt.job)) continue;
       attempt.deadline = Infinity;
       this.#waiting.delete(key);
@@ -164,8 +179,8 @@ export class Attempts {
 
   started(key: string): void {
     const attempt = this.#running.get(key);
-    if (!attempt) return;
-    attempt.startedAt = performance.now();
+    if (!attempt || attempt.isStarted) return;
+    attempt.isStarted = true;
     if (!attempt.aborted) {
       attempt.deadline = performance.now() + (attempt.job.timeout_ms ?? Infinity);
     }
@@ -204,14 +219,16 @@ export class Attempts {
     if (attempt && (isRunning || attempt.overdueAt === undefined)) attempt.isInStep = isRunning;
   }
 
-  finished(key: string, outcome: Outcome, stands: boolean): void {
+  /** The runner's next pulse refills the slot, together with the others that have become free. */
+  finished(key: string, outcome: Outcome, stands: boolean, tookMs: number | undefined): void {
     const attempt = this.#running.get(key);
     const job = attempt?.job ?? this.#stuck.get(key);
     if (job) this.#handlers.delete(job.id);
     this.#stuck.delete(key);
     this.#running.delete(key);
-    if (attempt?.startedAt !== undefined) {
+    if (attempt && tookMs !== undefined) {
       const now = performance.now();
+      this.#pace.finished(tookMs, now);
       if (!attempt.aborted && now >= attempt.deadline) {
         attempt.aborted = { why: 'timeout', message: timeoutMessage(attempt.job) };
       }
@@ -221,7 +238,6 @@ export class Attempts {
     } else if (attempt) {
       this.#skip(attempt, 'error' in outcome ? outcome.error : 'not started');
     }
-    this.fill();
   }
 
   /** Reports the handlers that have returned, once the event loop has turned or is overdue. */
@@ -262,9 +278,9 @@ export class Attempts {
   abortOverdue(): void {
     const now = performance.now();
     for (const attempt of [...this.#waiting.values(), ...this.#running.values()]) {
-      const { key, job, startedAt, overdueAt } = attempt;
+      const { key, job, isStarted, overdueAt } = attempt;
       const isLimited = job.at_most_once === true || job.has_interruption_limit === true;
-      const waitMs = isLimited || startedAt === undefined ? 0 : stepWaitMs(attempt);
+      const waitMs = isLimited || !isStarted ? 0 : stepWaitMs(attempt);
       attempt.overdueAt ??= now;
       if (now >= attempt.overdueAt + waitMs) this.abort(key, 'shutdown', SHUTDOWN_MESSAGE);
       else if (overdueAt === undefined) this.#owner.send({ type: 'overdue', key });
@@ -313,7 +329,7 @@ export class Attempts {
       this.#report(attempt, { error: aborted.message });
     }
     for (const { key, job, deadline } of this.#waiting.values()) {
-      if (now < deadline || !this.#blocker(job)) continue;
+      if (now < deadline || job.ahead || !this.#blocker(job)) continue;
       const reason = this.#handlers.has(job.id)
         ? 'its worker still runs an earlier attempt'
         : 'another job still uses its device';
@@ -322,6 +338,25 @@ export class Attempts {
       this.#owner.giveBack(job, reason);
     }
     this.fill();
+  }
+
+  /** Returns all jobs that wait ahead, once the oldest is overdue. */
+  #checkHold(): void {
+    this.#holdTimer = undefined;
+    const oldest = [...this.#waiting.values()].find(({ job }) => job.ahead);
+    if (!oldest) return;
+    const leftMs = oldest.deadline - performance.now();
+    if (leftMs > 0) this.#holdTimer = setTimeout(() => this.#checkHold(), leftMs);
+    else this.#returnJobsAhead();
+  }
+
+  #returnJobsAhead(): void {
+    this.#pace.pause();
+    for (const { key, job } of this.#waiting.values()) {
+      if (!job.ahead) continue;
+      this.#waiting.delete(key);
+      this.#owner.giveBack(job, 'its worker had no free slot');
+    }
   }
 
   /** Returns a handler that the job must wait for. The cluster considers its attempt over. */

@@ -42,14 +42,18 @@ export interface ThreadData {
 /** `key` is the attempt's fence, as text. */
 export type ToProtocol =
   | { type: 'pulse' }
+  /** Sent only if it matters: for an attempt with a timeout, and just before `stop`. */
   | { type: 'started'; key: string }
   | { type: 'log'; key: string; text: string; omitted: number; isOnlyAdvice: boolean }
   | { type: 'progress'; key: string; percent: number; note: string }
   | { type: 'revised'; key: string; budget: RetryBudget }
   /** Sent only while the worker stops, starting just before `stop`. */
   | { type: 'steps'; key: string; isRunning: boolean }
-  /** `stands`: the handler had ended before any timeout or shutdown. */
-  | { type: 'finished'; key: string; outcome: Outcome; stands: boolean }
+  /**
+   * `stands`: the handler had ended before any timeout or shutdown. Without `tookMs`, it was never
+   * called.
+   */
+  | { type: 'finished'; key: string; outcome: Outcome; stands: boolean; tookMs: number | undefined }
   /** The runner has aborted an overdue attempt. */
   | { type: 'interrupted'; key: string }
   | { type: 'uncaught'; key: string; message: string }

@@ -16,6 +16,7 @@ import { newLeaseClock } from './lease-clock.js';
 import { GIVE_UP_MS } from './lease.js';
 import { LiveLogs } from './live-logs.js';
 import { SHUTDOWN_MESSAGE, type Settings, type ToProtocol, type ToRunner } from './messages.js';
+import { HOLD_MS, Pace } from './pace.js';
 import { type Registered, Registrar, type Withdrawn, checkLevel } from './registrar.js';
 import { type Refill, Reporter } from './reporter.js';
 
@@ -34,6 +35,12 @@ const RESERVE_WAIT_MS = 1000;
 const REFILL_WAIT_MS = 20;
 
 const RETRY_MS = 200;
+
+/** The level from which a worker can ask for jobs beyond its slots. */
+const LEVEL_AHEAD = 14;
+
+/** Maximum number of jobs in one response. */
+const RESERVE_JOBS_MAX = 256;
 
 /** How long outstanding reports may delay a new registration, which may invalidate them. */
 const FLUSH_MS = 1000;
@@ -62,6 +69,8 @@ interface Session {
   after: Assignment['fence'];
   /** The slots have been full since the last response without jobs, so more are likely waiting. */
   isBusy: boolean;
+  /** When the worker last asked for jobs ahead, unless it has since received all of them. */
+  askedAt: number;
   isOver: boolean;
 }
 
@@ -82,9 +91,12 @@ export class Protocol {
   readonly #transport: Transport;
   readonly #reporter: Reporter;
   readonly #attempts: Attempts;
+  readonly #pace = new Pace();
   readonly #leaseNow = newLeaseClock();
   readonly #registrar: Registrar;
   #areDeclarationsChecked = false;
+  /** The cluster's level before the first registration. */
+  #level = 0;
   #session: Session | undefined;
   /** When the last acknowledged heartbeat or registration was sent, on the lease clock. */
   #renewed = -Infinity;
@@ -115,9 +127,10 @@ export class Protocol {
       warn,
       fail: (error) => this.#stop(0, error),
       refill: () => this.#refill(),
+      hasSpare: () => this.#attempts.hasSpare,
       acknowledged: () => this.#wake(),
     });
-    this.#attempts = new Attempts(settings, this.#reporter, {
+    this.#attempts = new Attempts(settings, this.#reporter, this.#pace, {
       send,
       silenceMs: () => this.#silenceMs(),
       giveBack: (job, reason) => this.#giveBack([job], reason),
@@ -135,7 +148,8 @@ export class Protocol {
     switch (message.type) {
       case 'pulse':
         this.#lastPulse = performance.now();
-        return this.#attempts.reportReturned();
+        this.#attempts.reportReturned();
+        return this.#attempts.fill();
       case 'started':
         return this.#attempts.started(message.key);
       case 'log':
@@ -147,7 +161,7 @@ export class Protocol {
       case 'steps':
         return this.#attempts.noteSteps(message.key, message.isRunning);
       case 'finished':
-        return this.#attempts.finished(message.key, message.outcome, message.stands);
+        return this.#attempts.finished(message.key, message.outcome, message.stands, message.tookMs);
       case 'interrupted':
         return this.#attempts.abort(message.key, 'shutdown', SHUTDOWN_MESSAGE);
       case 'uncaught':
@@ -304,8 +318,10 @@ export class Protocol {
 
   /** Returns why the worker must not make its first registration yet. */
   async #checkCluster(): Promise<RaftqError | undefined> {
-    const obstacle = await checkLevel(this.#transport, LEAVE_MS);
-    if (obstacle || this.#areDeclarationsChecked) return obstacle;
+    const level = await checkLevel(this.#transport, LEAVE_MS);
+    if (level instanceof RaftqError) return level;
+    this.#level = level;
+    if (this.#areDeclarationsChecked) return undefined;
     const changed = await checkDeclarations(this.#transport, this.#settings, LEAVE_MS);
     if (changed instanceof RaftqError) return changed;
     this.#areDeclarationsChecked = true;
@@ -354,7 +370,8 @@ export class Protocol {
     const { name, queues, slots } = this.#settings;
     const message = `worker ${name} is ready: ${slots} slots for ${queues.join(', ')}`;
     this.#send({ type: 'info', message });
-    return (this.#session = { incarnation, after: 0, isBusy: false, isOver: false });
+    this.#session = { incarnation, after: 0, isBusy: false, askedAt: Infinity, isOver: false };
+    return this.#session;
   }
 
   /** `why` applies to the attempts whose jobs were not cancelled. */
@@ -432,9 +449,19 @@ export class Protocol {
     const session = this.#session;
     if (!session?.isBusy || session.isOver || this.#isDraining()) return undefined;
     const { incarnation, after } = session;
+    const ahead = this.#level >= LEVEL_AHEAD ? this.#pace.wanted() : 0;
+    const sentAt = performance.now();
+    if (ahead > 0) session.askedAt = sentAt;
+    const wait = `${REFILL_WAIT_MS}ms`;
     return {
-      request: { incarnation, after, max: this.#settings.slots, wait: `${REFILL_WAIT_MS}ms` },
-      receive: (jobs) => this.#accept(session, jobs),
+      request: { incarnation, after, max: RESERVE_JOBS_MAX, wait, ahead: ahead || undefined },
+      receive: (jobs) => {
+        const now = performance.now();
+        if (ahead > 0) session.askedAt = now;
+        // An empty response has waited for jobs.
+        if (jobs.length > 0) this.#pace.responded(now - sentAt);
+        this.#accept(session, jobs);
+      },
     };
   }
 
@@ -451,16 +478,21 @@ export class Protocol {
     this.#attempts.fill();
   }
 
-  /** Asks for jobs while a slot is free. A full worker gets its next jobs with its reports. */
+  /**
+   * Asks for jobs while a slot is free. A full worker gets its next jobs with its reports. If those
+   * stop, it looks for jobs that were assigned ahead too late for the last response.
+   */
   async #reserve(session: Session): Promise<void> {
     const { incarnation } = session;
     while (!session.isOver) {
-      if (this.#isFull()) {
+      const { askedAt } = session;
+      const isAskOver = performance.now() - askedAt >= HOLD_MS;
+      if (this.#isFull() && !isAskOver) {
         await new Promise<void>((resolve) => (this.#wake = resolve));
         continue;
       }
       const wait = `${RESERVE_WAIT_MS}ms`;
-      const max = this.#settings.slots;
+      const max = RESERVE_JOBS_MAX;
       const body = { incarnation, after: session.after, max, wait, draining: this.#isDraining() };
       const options =
         { waitMs: RESERVE_WAIT_MS, timeoutMs: GIVE_UP_MS, isLarge: true, isFrequent: true };
@@ -470,6 +502,9 @@ export class Protocol {
         this.#rejected(session, response);
         await sleep(RETRY_MS);
         continue;
+      }
+      if (isAskOver && response.jobs.length === 0 && session.askedAt === askedAt) {
+        session.askedAt = Infinity;
       }
       this.#accept(session, response.jobs);
       // A node responds at once to a drained worker.
@@ -493,7 +528,7 @@ export class Protocol {
   /** Returns the jobs that the worker was assigned, but has not received. */
   async #returnUnreceived({ incarnation, after }: Session): Promise<void> {
     // Without `after`, the node first catches up with the leader.
-    const body = { incarnation, max: this.#settings.slots, draining: true };
+    const body = { incarnation, max: RESERVE_JOBS_MAX, draining: true };
     const response = await this.#call<Reserved>('reserve', body, { timeoutMs: GIVE_UP_MS });
     if (response instanceof RaftqError) return;
     const unreceived = response.jobs.filter(({ fence }) => BigInt(fence) > BigInt(after));

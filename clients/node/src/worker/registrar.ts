@@ -41,12 +41,12 @@ function levelTooLow(symptom: string): RaftqError {
 }
 
 /**
- * Returns why a worker must not register yet. An older cluster would accept the worker, and then
- * omit what its guarantees depend on, such as the order of saved steps.
+ * Returns the cluster's level, or why a worker must not register yet. An older cluster would accept
+ * the worker, and then omit what its guarantees depend on, such as the order of saved steps.
  */
 export async function checkLevel(
   transport: Transport, timeoutMs: number,
-): Promise<RaftqError | undefined> {
+): Promise<RaftqError | number> {
   type Status = Record<'level' | 'level_max', number>;
   try {
     const status = await transport.request<Status>('GET', 'cluster', { timeoutMs, isUrgent: true });
@@ -55,7 +55,7 @@ export async function checkLevel(
         `${status.level_max}, and this package needs ${LEVEL_FLOOR}. Upgrade the nodes`;
       return new RaftqError('FAILED_PRECONDITION', message);
     }
-    if (status.level >= LEVEL_FLOOR) return undefined;
+    if (status.level >= LEVEL_FLOOR) return status.level;
     return levelTooLow(`has level ${status.level}, and this package needs ${LEVEL_FLOOR}`);
   } catch (error) {
     if (error instanceof RaftqError) return error;

@@ -47,6 +47,8 @@ export interface Owner {
   warn(message: string): void;
   fail(error: RaftqError): void;
   refill(): Refill | undefined;
+  /** Returns whether the slots stay busy without the jobs that the next report would bring. */
+  hasSpare(): boolean;
   /** The leader has seen reports, and may assign other jobs to their slots. */
   acknowledged(): void;
 }
@@ -69,13 +71,14 @@ export class Reporter {
   readonly #transport: Transport;
   readonly #path: string;
   readonly #owner: Owner;
-  /** Bounded by the slots, because the leader refills a slot only after its report. */
+  /** Bounded, because the leader counts a job as held until its report. */
   readonly #queue: Pending[] = [];
   /** By fence: the attempts whose reports are queued or in flight. */
   readonly #unacknowledged = new Map<Assignment['fence'], AttemptId & { isLeased: boolean }>();
   /** The progress in flight that the reports of this turn wait for. */
   #awaited: Promise<unknown>[] = [];
   #inFlight = 0;
+  #isFlushScheduled = false;
   #warningDue = 0;
   /** By fence: the attempts that have reported progress, until their reports are acknowledged. */
   readonly #progress = new Map<Assignment['fence'], ProgressSender>();
@@ -146,7 +149,12 @@ export class Reporter {
     const bytes = Buffer.byteLength(JSON.stringify(report));
     this.#queue.push({ report, bytes, stage: 'batched' });
     // Attempts that finish together share a request.
-    if (this.#queue.length === 1) setImmediate(() => this.#flush());
+    if (this.#isFlushScheduled) return;
+    this.#isFlushScheduled = true;
+    setImmediate(() => {
+      this.#isFlushScheduled = false;
+      this.#flush();
+    });
   }
 
   /** Returns false if the request should be repeated. */
@@ -166,7 +174,8 @@ export class Reporter {
   }
 
   #flush(): void {
-    while (this.#inFlight < IN_FLIGHT_MAX && this.#queue.length > 0) {
+    const inFlightMax = this.#owner.hasSpare() ? 1 : IN_FLIGHT_MAX;
+    while (this.#inFlight < inFlightMax && this.#queue.length > 0) {
       let bytes = 0;
       const end = this.#queue.findIndex((each, index) => {
         bytes += each.bytes;

@@ -76,6 +76,8 @@ class Runner {
   readonly #merger: SaveMerger;
   readonly #channel = new MessageChannel();
   readonly #aborts = new Map<string, LazyAbort>();
+  /** When each running handler was called. */
+  readonly #startedAt = new Map<string, number>();
   /** The attempts that use steps or cursors. */
   readonly #scopes = new WeakMap<LazyAbort, StepScope>();
   readonly #warnings = new Set<string>();
@@ -100,6 +102,7 @@ class Runner {
 
   stop(graceMs: number, hasSuspects = false): void {
     this.#isStopping = true;
+    for (const key of this.#startedAt.keys()) this.send({ type: 'started', key });
     for (const [key, abort] of this.#aborts) {
       if (this.#scopes.get(abort)?.runningSteps) this.#noteSteps(key, true);
     }
@@ -191,7 +194,10 @@ class Runner {
     const outcome = this.#unstarted(abort) ?? (await this.#run(key, job, abort));
     this.#aborts.delete(key);
     const stands = isInTime(outcome, this.#scopes.get(abort));
-    this.send({ type: 'finished', key, outcome, stands });
+    const startedAt = this.#startedAt.get(key);
+    this.#startedAt.delete(key);
+    const tookMs = startedAt === undefined ? undefined : realNow() - startedAt;
+    this.send({ type: 'finished', key, outcome, stands, tookMs });
     // By the next turn, Node.js has raised the rejections that the handler has left behind.
     if (this.#isPulseScheduled) return;
     this.#isPulseScheduled = true;
@@ -219,7 +225,8 @@ class Runner {
     const unstarted = this.#unstarted(abort);
     if (unstarted) return unstarted;
     this.#noteOtherApp(job);
-    this.send({ type: 'started', key });
+    this.#startedAt.set(key, realNow());
+    if (job.timeout_ms !== null) this.send({ type: 'started', key });
     const outbox = new Outbox(key, (message) => this.send(message));
     const outcome = await runAttempt(this.#app, job, {
       aborter: abort,
