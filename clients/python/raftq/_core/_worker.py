@@ -31,8 +31,8 @@ from ._base import (
     OUTPUT_BYTES_MAX, OVERLAP_SECONDS, PAUSE_FIRST, PAUSE_SOON, PERMISSION_DENIED, REGISTER_WORKER, RELEASE_JOBS,
     REPORTS_MAX, RESERVE, RESERVE_JOBS_MAX, RESERVE_MS, RETRY_AFTERS_MAX, RaftqError, Refused, RetryAfter,
     STUCK_WARNING_SECONDS, TAGS_MAX, TAKEOVER_SECONDS, TRY_SECONDS, TURN_SECONDS, UNAUTHENTICATED, UNAVAILABLE,
-    WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _SECTIONS, _STEP_WAIT_SECONDS_MAX, clock,
-    complain, log)
+    WITHDRAWN_SECONDS, WORKER_PAUSE_MAX, WORKER_QUEUES_MAX, WORKER_SLOTS_MAX, _AHEAD_MAX, _AHEAD_PAUSE_SECONDS,
+    _HOLD_SECONDS, _QUICK_SECONDS, _SECTIONS, _STEP_WAIT_SECONDS_MAX, _STREAK_MIN, clock, complain, log)
 from ._phrases import _WORKER_STOPPED
 from ._frames import (
     Report, _checked_resources, _has_warned, _next_step, _redact, _token, _unstarted_body, _warn, addresses, error_text,
@@ -187,6 +187,7 @@ class Job:
     _thread: Optional[threading.Thread] = None
     _dropped_at = math.inf
     _is_dropped = _is_stack_logged = False
+    _is_ahead = False  # whether it was assigned beyond the worker's slots
     _is_withdrawn = False  # whether the cluster is known to have taken it away
     _reason = ""  # why the worker stopped it
     _due = math.inf  # while it waits, when to give it back; while it stops, when to report it anyway
@@ -227,6 +228,8 @@ class Job:
         self._kill_after = (sent.get("setup") or {}).get("kill_after_ms", KILL_AFTER_MS) / 1000
         self._lease_ms: int = sent.get("lease_ms") or LEASE_MS_MIN
         self._incarnation = worker._incarnation
+        if sent.get("ahead"):
+            self._is_ahead, self._due = True, clock() + _HOLD_SECONDS
 
     def cancelled(self) -> bool:
         """Whether the result does not count any more: the job's timeout is over, its lease is about to expire, or
@@ -547,7 +550,9 @@ class Worker:
         self._leader: Optional[str] = None  # the address that `_poller` prefers
         self._new_leader: Optional[str] = None  # the same address, until the next report has been sent there
         self._after = 0  # the highest fence that this incarnation has received
-        self._assigned: collections.deque[Job] = collections.deque()  # until a thread takes them; bounded by the slots
+        self._assigned: collections.deque[Job] = collections.deque()  # until a thread and a slot are free
+        self._quick: collections.deque[float] = collections.deque(maxlen=_AHEAD_MAX)  # ends since the last slow attempt
+        self._round_trip = self._asks_from = 0.0  # of the last report; when it may ask for jobs ahead again
         self._idle: List[_Wakeup] = []  # of the handler threads without a job
         self._has_timeouts = False  # whether it has ever started a job with one
         self._is_waking = False  # whether a handler thread is on its way to `_assigned`
@@ -557,7 +562,7 @@ class Worker:
         self._stopping: Dict[int, Job] = {}  # by fence: cancelled handlers whose attempt has no report yet
         self._active: Dict[bytes, Job] = {}  # by job id: every handler that has not returned
         self._stuck: Set[Job] = set()  # handlers that go on though their result does not count
-        self._reports: List[Map] = []  # bounded by the slots, for a slot is free only when its report is answered
+        self._reports: List[Map] = []  # bounded, because the leader counts a job as held until its report
         self._confirming: Set[int] = set()  # fences of reports without a result, which `finished` does not count
         self._stops, self._stop_at = 0, float("inf")  # how often it was told to stop; when its grace is over
         self._stopped_at = 0.0  # the last time that it waited for a cancelled handler in order to exit
@@ -609,7 +614,7 @@ class Worker:
             for lane in (self._attend, self._report):
                 threading.Thread(target=self._lane, args=(lane,), daemon=True).start()
             while not self._turn():
-                self._turn_is_due.wait(TURN_SECONDS)
+                self._turn_is_due.wait(self._return_overdue())
             self._leave()
         finally:
             with self._changed:
@@ -1015,8 +1020,7 @@ class Worker:
             while self._incarnation == incarnation and not self._is_leaving:
                 begun = time.monotonic()
                 try:
-                    body = reserve_body(self.name, incarnation, self._after, min(self.slots, RESERVE_JOBS_MAX),
-                                        RESERVE_MS)
+                    body = reserve_body(self.name, incarnation, self._after, RESERVE_JOBS_MAX, RESERVE_MS)
                     jobs = [Job(self, sent) for sent in client.call(RESERVE, body)["jobs"]]
                 except Exception as error:
                     log.debug("worker %s: %s", self.name, error)
@@ -1045,6 +1049,27 @@ class Worker:
         """Requeues a job that it has not started."""
         self._confirm(_unstarted_body(job.id, job.fence))
 
+    def _return_overdue(self) -> float:
+        """Returns all jobs that wait ahead, once the oldest is overdue. The result is when to look again."""
+        with self._changed_lock:
+            due = min((job._due for job in self._assigned if job._is_ahead), default=math.inf)
+            if (left := due - clock()) > 0:
+                return min(left, TURN_SECONDS)
+            self._asks_from = clock() + _AHEAD_PAUSE_SECONDS
+            for job in [job for job in self._assigned if job._is_ahead]:
+                self._assigned.remove(job)
+                self._give_back(job)
+            self._wake_handler_thread()
+            return TURN_SECONDS
+
+    def _wanted_ahead(self, now: float) -> int:
+        """How many jobs to ask for beyond the slots: those that have finished in the last two round trips. One round
+        trip's jobs are being reported while the next one's run."""
+        if len(self._quick) < _STREAK_MIN or now < self._asks_from or self._is_draining():
+            return 0
+        since = now - min(2 * self._round_trip, _QUICK_SECONDS)
+        return sum(map(since.__le__, self._quick))
+
     def _wake_handler_thread(self) -> None:
         """Makes sure that a thread is on its way to the assigned jobs.
 
@@ -1052,6 +1077,8 @@ class Worker:
         run in a row before the next thread gets the interpreter lock, and their reports share a request and a commit.
         """
         while self._assigned and not self._is_waking:
+            if len(self._active) >= self.slots and self._assigned[0]._is_ahead:
+                return
             try:
                 if self._idle:
                     self._idle.pop().set()
@@ -1087,6 +1114,8 @@ class Worker:
                     self._is_waking = False
                     wakeup.wait(0)  # it may have been set just after the timeout
             elif not self._work(job):
+                with self._changed_lock:
+                    self._wake_handler_thread()  # a job may be waiting for this slot
                 return
 
     def _next_job(self) -> Optional[Job]:
@@ -1094,7 +1123,13 @@ class Worker:
         if self._assigned:
             self._look(clock())
         while self._assigned and not self._is_leaving:
-            job = self._assigned.popleft()
+            job = self._assigned[0]
+            if job._is_ahead and len(self._active) >= self.slots:
+                return None
+            if job._is_ahead and clock() >= job._due:
+                self._return_overdue()
+                continue
+            self._assigned.popleft()
             earlier = self._active.get(job.id)
             if earlier and earlier.fence < job.fence:
                 self._withdraw([earlier.fence])  # the new attempt shows that it has ended
@@ -1126,6 +1161,7 @@ class Worker:
         """Runs the handler of a job. Returns whether its thread may run another: a handler that failed or was cut
         short may have left thread-local state behind, such as an open transaction."""
         next_step: Map = {}
+        begun = clock()
         try:
             result = contextvars.Context().run(self._handlers[job.queue], job)
             if os.getpid() != self._pid:
@@ -1151,6 +1187,10 @@ class Worker:
         with self._changed_lock:
             now = clock()
             self._look(now)
+            if now - begun < _QUICK_SECONDS:
+                self._quick.append(now)
+            else:
+                self._quick.clear()
             if now >= job._times_out:
                 report = Report(b"", report.stderr, timeout_body(job.id, job.fence, job._timeout)["error"])
                 next_step = {}
@@ -1172,7 +1212,7 @@ class Worker:
         del self._active[job.id]
         if job in self._stuck or job._devices and self._waiting:
             self._stuck.discard(job)
-            self._assigned.extend(self._waiting.values())  # they may have waited for this handler
+            self._assigned.extendleft(reversed(self._waiting.values()))  # they may have waited for this handler
             self._waiting.clear()
             self._wake_handler_thread()
             self._changed.notify_all()
@@ -1194,6 +1234,9 @@ class Worker:
             while len(part) > 1 and sum(len(update["output"]) for update in part) > REPORTS_MAX * OUTPUT_BYTES_MAX:
                 part.pop()
             client._leader, self._new_leader = self._new_leader or client._leader, None
+            sent_at = clock()
+            if part and (ahead := self._wanted_ahead(sent_at)):
+                part[-1] = {**part[-1], "ahead": ahead}
         if self._is_over:
             return
         try:
@@ -1208,10 +1251,12 @@ class Worker:
         if len(results) != len(part):
             raise RaftqError(f"{len(results)} results for {len(part)} reports")
         with self._changed_lock:
+            self._round_trip = clock() - sent_at
             del self._reports[:len(part)]  # the others only append
             has_open = False
             for update, result in zip(part, results):
                 if "refused" in result and is_open(result):
+                    update.pop("ahead", None)
                     self._reports.append(update)
                     has_open = True
                 elif update["fence"] in self._confirming:
