@@ -18,6 +18,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+import ahead
 import child_ends
 import child_examples
 import child_limits
@@ -52,7 +53,7 @@ TABLES = {
     "node-testing": {},
 }
 CHILD_MODULES = (children, child_ends, child_limits, child_trees, child_rules, child_examples)
-for module in (declarations, repeats, replays, rounds, wait_examples, *CHILD_MODULES):
+for module in (ahead, declarations, repeats, replays, rounds, wait_examples, *CHILD_MODULES):
     TABLES = {name: table | module.table(name) for name, table in TABLES.items()}
 # `worker --stdio` is built on the Rust library. Only the Go tasks include `phases` and `waits`.
 TABLES["go"] = {name: it for name, it in TABLES["rust"].items() if name != "waits/examples"}
