@@ -1,4 +1,5 @@
-//! Checks the examples, limits and numbers in `wire-spec.md` against the code.
+//! Checks the examples, limits and numbers in `wire-spec.md` and `example-frames.txt` against the
+//! code.
 
 use bytes::BytesMut;
 use raftq::wire::frame::{BODY_BYTES_MAX, FrameCodec, HEADER_BYTES, PREAMBLE};
@@ -8,6 +9,7 @@ use crate::support::samples::{Any, samples, wire};
 use crate::support::wire_text::{diagnostic, hex, unhex};
 
 const SPEC: &str = include_str!("../../../wire-spec.md");
+const FRAMES: &str = include_str!("example-frames.txt");
 
 /// One example from the document: its title, readable body and bytes.
 struct Example {
@@ -18,7 +20,7 @@ struct Example {
 
 /// Finds the fenced blocks that begin with ```` ```frame TITLE ````.
 fn examples() -> Vec<Example> {
-    let blocks = SPEC.split("\n```frame ").skip(1);
+    let blocks = [SPEC, FRAMES].into_iter().flat_map(|text| text.split("\n```frame ").skip(1));
     blocks
         .map(|block| {
             let (title, rest) = block.split_once('\n').expect("a title");
@@ -54,7 +56,7 @@ fn spec_examples_match_the_codec() {
         .filter(|(title, ..)| examples.iter().all(|example| example.title != *title))
         .map(|(title, corr, message)| block(title, *corr, message))
         .collect();
-    assert!(missing.is_empty(), "not in wire-spec.md:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "not in example-frames.txt:\n{}", missing.join("\n"));
     for (title, corr, message) in samples() {
         let example = examples.iter().find(|example| example.title == title);
         let wanted = block(title, corr, &message);
@@ -85,7 +87,7 @@ fn spec_has_hex_only_in_frame_and_preamble_blocks() {
     assert_eq!(unhex("c1 52 4a 51 0d 0a 1a 0a"), PREAMBLE);
     let mut is_open = false;
     let mut language = "";
-    for line in SPEC.lines() {
+    for line in SPEC.lines().chain(FRAMES.lines()) {
         if let Some(opened) = line.strip_prefix("```") {
             is_open = !is_open;
             language = opened.split(' ').next().unwrap_or_default();
