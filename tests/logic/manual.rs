@@ -50,7 +50,7 @@ fn blocks(page: &str) -> Vec<Block<'_>> {
 }
 
 /// The limit for all of `docs/`, as `wc -w` counts, without code blocks and exempt pages.
-const WORDS_MAX: usize = 38_500;
+const WORDS_MAX: usize = 28_000;
 
 /// The first two pages are generated, and the others are for contributors.
 const EXEMPT_PAGES: [&str; 6] =

@@ -402,7 +402,7 @@ class Operator:
     def run_single_node(self) -> None:
         self.hosts.destroy_all()
         self.boot("queue-a")
-        script = without_lines(block("service", "single"), "sudo apt").replace("sudo ", "")
+        script = without_lines(block("operations", "single"), "sudo apt").replace("sudo ", "")
         require("hello" in self.hosts.run("queue-a", script), "the first job prints")
         self.require_isolated_commands()
         self.command("rm -rf ~/*")

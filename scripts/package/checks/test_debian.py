@@ -32,7 +32,7 @@ class Debian(Case):
     def test_contents(self) -> None:
         for name in ["man/man1/raftq.1.gz", "man/man1/raftq-cluster-status.1.gz", "bash-completion/completions/raftq",
                      "zsh/vendor-completions/_raftq", "fish/vendor_completions.d/raftq.fish", "raftq/alerts.yml",
-                     "raftq/dashboard.json", "doc/raftq/copyright", "doc/raftq/docs/service.md"]:
+                     "raftq/dashboard.json", "doc/raftq/copyright", "doc/raftq/docs/operations.md"]:
             self.assertGreater((self.root / "usr/share" / name).stat().st_size, 100, name)
         notices = (PACKAGE / "THIRD-PARTY-NOTICES").read_bytes()
         self.assertTrue((self.root / "usr/share/doc/raftq/copyright").read_bytes().endswith(notices))

@@ -61,8 +61,10 @@ def selftest(path: str) -> int:
     """Checks this file against the specification: every frame's bytes, and the numbers used here."""
     with open(path, encoding="utf-8-sig") as file:
         text = file.read()
-    with open(os.path.join(os.path.dirname(path), "tests/logic/wire/example-frames.txt"), encoding="utf-8") as file:
-        text += file.read()
+    frames = os.path.join(os.path.dirname(path), "tests/logic/wire/example-frames.txt")
+    if os.path.exists(frames):  # only a checkout has them, and the summary counts the frames
+        with open(frames, encoding="utf-8") as file:
+            text += file.read()
     faults: List[str] = []
     made = numbers = 0
     examples = re.findall(r"^```frame ([^\n]*)\n(.*?)\n```$", text, re.M | re.S)
