@@ -55,6 +55,7 @@ fn random_faults_preserve_invariants() {
         "changes_watched",
         "past_reads_repeated",
         "restores",
+        "starts_ahead",
     ] {
         assert!(sum(name) > 0, "worlds without {name} prove nothing");
     }

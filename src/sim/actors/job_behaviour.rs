@@ -25,7 +25,7 @@ const LONG_ATTEMPTS_MAX: usize = 2;
 #[derive(Clone, Copy, Debug)]
 pub(in crate::sim) struct JobBehaviour {
     /// Maximum duration of a normal attempt.
-    attempt_ms_max: u64,
+    pub(super) attempt_ms_max: u64,
     /// Percentage of attempts that fail.
     fail_percent: u32,
     /// Percentage of finished or abandoned attempts that are reported again.

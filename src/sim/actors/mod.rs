@@ -91,6 +91,11 @@ impl Actors {
         self
     }
 
+    pub(super) fn with_quick_handlers(mut self) -> Self {
+        self.workers.iter_mut().for_each(Worker::use_quick_handlers);
+        self
+    }
+
     /// Steps every actor and collects what to send. Clients start new calls only if `more` is set.
     pub fn step(
         &mut self,

@@ -57,6 +57,9 @@ const PROGRESS_ONE_IN: u32 = 30;
 /// A worker of handlers asks for fewer than this many jobs ahead, whatever its pace.
 const AHEAD_CHOICES: u64 = 7;
 
+/// The longest normal attempt of a worker with quick handlers.
+const QUICK_ATTEMPT_MS: std::ops::Range<u64> = 5..80;
+
 /// One in this many workers does not support long leases, like the tiny client.
 const RELEASED_ONE_IN: u32 = 5;
 
@@ -240,6 +243,12 @@ impl Worker {
     /// Call this method before the worker starts.
     pub(super) fn disable_long_leases(&mut self) {
         self.profile.process = None;
+    }
+
+    /// Call this method before the worker starts.
+    pub(super) fn use_quick_handlers(&mut self) {
+        self.profile.runs = RunnerKind::Handlers;
+        self.behaviour.attempt_ms_max = self.rng.u64(QUICK_ATTEMPT_MS);
     }
 
     /// Crashes, losing all state, and restarts later under the same name.

@@ -3,6 +3,7 @@
 //! Each scenario has its own cluster, so it does not affect the world that precedes it. A scenario
 //! sends requests, and some inject faults. The checks of every world apply.
 
+mod ahead;
 mod bulk_operations;
 mod children;
 mod crashing_job;
@@ -58,12 +59,13 @@ const WORKLOADS: [(&str, Workload); 7] = [
     ("old data", old_data::run),
 ];
 
-const RANDOM_WORKLOADS: [(&str, Workload); 5] = [
+const RANDOM_WORKLOADS: [(&str, Workload); 6] = [
     ("owners", owners::run),
     ("limits", limits::run),
     ("signals", signals::run),
     ("children", children::run),
     ("failures", failures::run),
+    ("fetching ahead", ahead::run),
 ];
 
 /// Runs every scenario. Returns the hash of their events, and what the checks have counted.
