@@ -297,8 +297,10 @@ pub(super) fn result_of_report(outcome: &UpdateOutcome) -> Result<(), Refusal> {
     match outcome {
         UpdateOutcome::Applied => Ok(()),
         UpdateOutcome::StaleFence { status, fence, worker } => {
-            let by = worker.as_ref().map_or(String::new(), |worker| format!(" by {worker}"));
             let is_run = *status == Status::Running && worker.is_some();
+            // "Cancelled by" would name the worker as the one who cancelled the job.
+            let word = if *status == Status::Cancelled { "on" } else { "by" };
+            let by = worker.as_ref().map_or(String::new(), |worker| format!(" {word} {worker}"));
             let is = if is_run { "run" } else { status.as_str() };
             let under = fence.map_or(String::new(), |fence| format!(" under fence {fence}"));
             Err(Refusal::stale_fence(format!(

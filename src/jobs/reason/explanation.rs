@@ -209,7 +209,7 @@ fn describe_batch_wait(open: u64, submitted: u64, is_closed: bool) -> String {
 fn describe_choice(chosen: &Chosen) -> String {
     let Chosen { running, slots, free_workers } = chosen;
     if chosen.is_ahead() {
-        return format!("It fetched the job ahead, while it held {running} for its {slots} slots.");
+        return "The worker prefetched it, so it may not have started yet.".into();
     }
     format!(
         "It was chosen with {running} of its {slots} slots taken, the least loaded of {} with a \

@@ -103,7 +103,7 @@ fn full_worker_holds_as_many_more_jobs_as_it_asks_for() {
     assert_eq!(fetch(&mut rig, &[("w", 3)]), [0; 0]);
     assert_eq!(rig.start_scheduled_jobs(), [0; 0]);
     let why = rig.machine.why(id(3)).unwrap();
-    assert!(why.sentence(&why.reasons[0]).contains("ahead, while it held 2 for its 2 slots"));
+    assert!(why.sentence(&why.reasons[0]).contains("The worker prefetched it"));
     let all = rig.machine.assignments(&worker("w"), rig.incarnation("w"), rig.fence(1), 9);
     assert!(all.iter().map(|it| it.details.ahead).eq([false, true, true, true]));
 
