@@ -65,3 +65,19 @@ test('a report does not overtake the first of two values', async (t) => {
   await reported.opened;
   assert.deepEqual(paths, ['jobs/a:progress', 'workers/w:report']);
 });
+
+test('a report waits for an earlier one only while jobs wait for a slot', async () => {
+  const { Reporter } = (await import(path('../../dist/worker/reporter.js'))) as typeof reporters;
+  const sizes: number[] = [];
+  const request = (_: string, __: string, { body }: { body: { jobs: unknown[] } }) => {
+    sizes.push(body.jobs.length);
+    return latch().opened;
+  };
+  const owner = { refill: () => undefined, hasSpare: () => reporter.size < 4 };
+  const reporter: reporters.Reporter = new Reporter({ request } as never, 'w', owner as never);
+  for (const fence of [1, 2, 3, 4]) {
+    reporter.report({ id: 'a', fence } as never, { output: '' });
+    await new Promise(setImmediate);
+  }
+  assert.deepEqual(sizes, [1, 3]);
+});

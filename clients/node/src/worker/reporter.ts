@@ -174,8 +174,9 @@ export class Reporter {
   }
 
   #flush(): void {
-    const inFlightMax = this.#owner.hasSpare() ? 1 : IN_FLIGHT_MAX;
-    while (this.#inFlight < inFlightMax && this.#queue.length > 0) {
+    while (this.#inFlight < IN_FLIGHT_MAX && this.#queue.length > 0) {
+      // These reports can wait for the response, and then share a request with later ones.
+      if (this.#inFlight > 0 && this.#owner.hasSpare()) return;
       let bytes = 0;
       const end = this.#queue.findIndex((each, index) => {
         bytes += each.bytes;
