@@ -37,8 +37,8 @@ interface Attempt {
   /** The runner has said that it called the handler. */
   isStarted?: true;
   /**
-   * When the current stage ends: the wait for a slot or a predecessor, the timeout, the time to stop
-   * after an abort, or the wait for rejections after the handler has returned.
+   * When the current stage ends: the wait for a slot or a predecessor, the timeout, the time to
+   * stop after an abort, or the wait for rejections after the handler has returned.
    */
   deadline: number;
   /** When the grace period ended. */
@@ -91,7 +91,7 @@ export class Attempts {
   readonly #stuck = new Map<string, Assignment>();
   /** By job id: the running and stuck handlers. */
   readonly #handlers = new Map<string, Handler>();
-  #holdTimer: NodeJS.Timeout | undefined;
+  #isHoldCheckScheduled = false;
   #heldOffset = 0;
   #isAbandoned = false;
 
@@ -152,7 +152,7 @@ export class Attempts {
     const leaseMs = job.lease_ms ?? ORDINARY_LEASE_MS;
     this.#mustWait(job);
     const deadline = performance.now() + (job.ahead ? HOLD_MS : PREDECESSOR_MS);
-    if (job.ahead) this.#holdTimer ??= setTimeout(() => this.#checkHold(), HOLD_MS);
+    if (job.ahead && !this.#isHoldCheckScheduled) this.#scheduleHoldCheck(HOLD_MS);
     this.#waiting.set(key, { key, job, log: new JobLog(), leaseMs, deadline });
   }
 
@@ -340,13 +340,18 @@ export class Attempts {
     this.fill();
   }
 
+  #scheduleHoldCheck(delayMs: number): void {
+    this.#isHoldCheckScheduled = true;
+    setTimeout(() => this.#checkHold(), delayMs);
+  }
+
   /** Returns all jobs that wait ahead, once the oldest is overdue. */
   #checkHold(): void {
-    this.#holdTimer = undefined;
+    this.#isHoldCheckScheduled = false;
     const oldest = [...this.#waiting.values()].find(({ job }) => job.ahead);
     if (!oldest) return;
     const leftMs = oldest.deadline - performance.now();
-    if (leftMs > 0) this.#holdTimer = setTimeout(() => this.#checkHold(), leftMs);
+    if (leftMs > 0) this.#scheduleHoldCheck(leftMs);
     else this.#returnJobsAhead();
   }
 

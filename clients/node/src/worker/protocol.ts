@@ -160,8 +160,10 @@ export class Protocol {
         return this.#attempts.revised(message.key, message.budget);
       case 'steps':
         return this.#attempts.noteSteps(message.key, message.isRunning);
-      case 'finished':
-        return this.#attempts.finished(message.key, message.outcome, message.stands, message.tookMs);
+      case 'finished': {
+        const { key, outcome, stands, tookMs } = message;
+        return this.#attempts.finished(key, outcome, stands, tookMs);
+      }
       case 'interrupted':
         return this.#attempts.abort(message.key, 'shutdown', SHUTDOWN_MESSAGE);
       case 'uncaught':
