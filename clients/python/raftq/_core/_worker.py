@@ -1161,7 +1161,7 @@ class Worker:
         """Runs the handler of a job. Returns whether its thread may run another: a handler that failed or was cut
         short may have left thread-local state behind, such as an open transaction."""
         next_step: Map = {}
-        begun = clock()
+        started = clock()
         try:
             result = contextvars.Context().run(self._handlers[job.queue], job)
             if os.getpid() != self._pid:
@@ -1187,7 +1187,7 @@ class Worker:
         with self._changed_lock:
             now = clock()
             self._look(now)
-            if now - begun < _QUICK_SECONDS:
+            if now - started < _QUICK_SECONDS:
                 self._quick.append(now)
             else:
                 self._quick.clear()
